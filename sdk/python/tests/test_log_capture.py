@@ -1,5 +1,6 @@
 """How records of the `logging` module reach a run's log, without a server."""
 
+import copy
 import logging
 import re
 import subprocess
@@ -68,8 +69,58 @@ def test_a_handlers_filter_is_called_once_and_never_bypassed(logger):
     assert captured(lambda: logger.warning("password %s", "hunter2")) == ["WARNING password ***\n"]
     assert captured(lambda: logger.info("password %s", "hunter2")) == []
     assert check.call_count == 1
-    handler.removeFilter(check)
-    assert captured(lambda: logger.info("below the handler")) == ["INFO below the handler\n"]
+
+
+def add_handler(logger, level=logging.NOTSET, filter=None):
+    handler = BufferingHandler(10)
+    handler.setLevel(level)
+    if filter:
+        handler.addFilter(filter)
+    logger.addHandler(handler)
+
+
+def test_a_record_that_every_handlers_filter_drops_is_left_out(logger):
+    def drop(_record):
+        logger.warning("dropping")
+        return False
+
+    add_handler(logger, filter=lambda record: record.msg != "secret" or drop(record))
+    assert captured(lambda: logger.info("secret")) == []
+
+
+def test_a_record_below_every_handlers_level_is_left_out(logger):
+    logger.setLevel(logging.DEBUG)
+    add_handler(logger, logging.INFO)
+    assert captured(lambda: logger.debug("secret")) == []
+
+
+def test_a_silenced_logger_is_left_out(logger):
+    add_handler(logger)
+    silenced = logging.Logger("app.library")
+    silenced.parent, silenced.propagate = logger, False
+    silenced.addHandler(logging.NullHandler())
+    assert captured(lambda: silenced.error("secret")) == []
+
+
+def test_a_record_is_captured_once_as_the_last_handler_to_accept_it_got_it(logger):
+    def rewrite_and_drop(record):
+        record.msg = "never shown"
+        return False
+
+    add_handler(logger)
+    add_handler(logger, filter=redact)
+    add_handler(logger, filter=rewrite_and_drop)
+    assert captured(lambda: logger.info("password %s", "hunter2")) == ["INFO password ***\n"]
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="a filter can return a record since Python 3.12")
+def test_the_copy_that_a_filter_returns_is_captured(logger):
+    def redacted_copy(record):
+        redact(result := copy.copy(record))
+        return result
+
+    add_handler(logger, filter=redacted_copy)
+    assert captured(lambda: logger.info("password %s", "hunter2")) == ["INFO password ***\n"]
 
 
 def test_a_record_that_a_handler_passes_on_is_captured_once(logger):
@@ -166,6 +217,19 @@ def test_a_long_line_keeps_its_end_at_a_character_boundary(logger):
     data, dropped = log.close()
     assert data.decode() == "€" * ((MAX_LOG_BYTES - 1) // 3) + "\n"
     assert len(data) + dropped == 2 * len("2027-01-05T02:41:10.123Z INFO \n") + len("first") + 15_000
+
+
+@pytest.mark.parametrize("later", [[], ["next"]])
+def test_a_long_record_loses_only_its_first_lines(logger, later):
+    context, log, frame = copy_context(), RunLog(), "x" * 49 + "\r" + "x" * 12 + "\n"
+    context.run(capture.enter, log)
+    messages = ["first\n.", "failed\n" + frame * 200 + "end", *later]
+    for message in messages:
+        context.run(logger.info, message)
+    data, dropped = log.close()
+    assert re.fullmatch(f"({frame})+end\n" + f"{TIME}INFO next\n" * len(later), data.decode())
+    assert MAX_LOG_BYTES - len(frame) < len(data) <= MAX_LOG_BYTES
+    assert len(data) + dropped == sum(len(f"2027-01-05T02:41:10.123Z INFO {message}\n") for message in messages)
 
 
 def test_threads_share_a_bounded_log():

@@ -3,21 +3,28 @@
 It wraps `Logger.callHandlers`, which gets each record once, after its logger's level and filters. A root handler would
 disable `logging.lastResort` and `basicConfig`, be removed by `dictConfig`, and miss the loggers that do not propagate.
 The record is read after the application's handlers have had it, so that their filters can redact it too.
+
+A record is copied if a handler accepts it, in the form in which the last such handler got it. `Handler.handle` returns
+the verdict of the handler's filters, so it is wrapped too: calling the filters again could change the application's
+output, because some count records to limit their rate. A handler that replaces `handle`, as `NullHandler` does, accepts
+nothing. If the logger and its ancestors have no handlers, every record is copied.
 """
 
 from __future__ import annotations
 
+import copy
 import logging
 import os
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import datetime, timezone
 
-from .run_log import MAX_LOG_BYTES, RunLog, end_of
+from .run_log import MAX_LOG_BYTES, RunLog
 
 current: ContextVar[RunLog | None] = ContextVar("wharf.log", default=None)
+# While `callHandlers` runs for a log: the record as each handler that has accepted it got it.
+_accepted: ContextVar[list[logging.LogRecord] | None] = ContextVar("wharf.accepted", default=None)
 
 _formatter = logging.Formatter()
 _install_lock = threading.Lock()
@@ -25,7 +32,7 @@ _is_installed = False
 
 
 def enter(log: RunLog | None) -> None:
-    """Sends the records of the current context to this log. The first call installs the wrapper."""
+    """Sends the records of the current context to this log. The first call installs the wrappers."""
     global _is_installed
     with _install_lock:
         if not _is_installed:
@@ -35,52 +42,64 @@ def enter(log: RunLog | None) -> None:
 
 
 def _install() -> None:
+    _wrap_call_handlers()
+    _wrap_handle()
+    # Handlers such as loguru's find the caller by skipping the frames of this file, and must skip these frames too.
+    for wrapper in logging.Logger.callHandlers, logging.Handler.handle:
+        wrapper.__code__ = wrapper.__code__.replace(co_filename=logging.__file__)
+    if hasattr(os, "register_at_fork"):  # A process that a handler forks must not use the log's lock or pipe.
+        os.register_at_fork(after_in_child=_leave)
+
+
+def _wrap_call_handlers() -> None:
     original = logging.Logger.callHandlers
 
     def call_handlers(self: logging.Logger, record: logging.LogRecord) -> None:
         if (log := current.get()) is None or not log.is_open:
             original(self, record)
             return
+        accepted = [] if self.hasHandlers() else [record]
         # A handler can pass the record to another logger, and formatting it can log.
-        token = current.set(None)
+        log_token, accepted_token = current.set(None), _accepted.set(accepted)
         try:
             original(self, record)
-            _copy(self, record, log)
+            if accepted and self.name != "wharf":
+                _copy(accepted[-1], log)
         finally:
-            current.reset(token)
+            _accepted.reset(accepted_token)
+            current.reset(log_token)
 
-    # Handlers such as loguru's find the caller by skipping the frames of this file, and must skip this frame too.
-    call_handlers.__code__ = call_handlers.__code__.replace(co_filename=logging.__file__)
     logging.Logger.callHandlers = call_handlers  # type: ignore[method-assign]
-    if hasattr(os, "register_at_fork"):  # A process that a handler forks must not use the log's lock or pipe.
-        os.register_at_fork(after_in_child=_leave)
+
+
+def _wrap_handle() -> None:
+    original = logging.Handler.handle
+
+    def handle(self: logging.Handler, record: logging.LogRecord) -> bool:
+        if (accepted := _accepted.get()) is None:
+            return original(self, record)
+        token = _accepted.set(None)  # The handler and its filters can log other records.
+        try:
+            verdict = original(self, record)
+        finally:
+            _accepted.reset(token)
+        with suppress(Exception):  # A log must never fail its handler.
+            if verdict:  # Since Python 3.12, it is the record, which a filter may have replaced.
+                accepted.append(copy.copy(verdict if isinstance(verdict, logging.LogRecord) else record))
+        return verdict
+
+    logging.Handler.handle = handle  # type: ignore[method-assign]
 
 
 def _leave() -> None:
     current.set(None)
 
 
-def _copy(logger: logging.Logger, record: logging.LogRecord, log: RunLog) -> None:
+def _copy(record: logging.LogRecord, log: RunLog) -> None:
     with suppress(Exception):  # A log must never fail its handler.
-        if logger.name != "wharf" and not _has_missed_filters(logger, record):
-            line = _format(record).encode(errors="backslashreplace")
-            kept = end_of(line, MAX_LOG_BYTES)
-            log.add(kept, len(line) - len(kept))
-
-
-def _has_missed_filters(logger: logging.Logger, record: logging.LogRecord) -> bool:
-    """A record below the level of all handlers has passed none of their filters, which may be what redacts it.
-
-    Calling those filters here could change the application's output, because some count records to limit their rate.
-    """
-    handlers = [handler for handler in _handlers_of(logger) if not isinstance(handler, logging.NullHandler)]
-    return all(record.levelno < each.level for each in handlers) and any(each.filters for each in handlers)
-
-
-def _handlers_of(logger: logging.Logger | None) -> Iterator[logging.Handler]:
-    while logger is not None:
-        yield from logger.handlers
-        logger = logger.parent if logger.propagate else None
+        text = _format(record).encode(errors="backslashreplace")
+        kept = text[-(MAX_LOG_BYTES + 1) :]  # The extra byte makes the log trim the line that this cuts.
+        log.add(kept, len(text) - len(kept))
 
 
 def _format(record: logging.LogRecord) -> str:

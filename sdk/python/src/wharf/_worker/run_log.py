@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import threading
 from collections import deque
 
@@ -9,7 +10,7 @@ MAX_LOG_BYTES = 8 << 10
 
 
 class RunLog:
-    """Any thread can add lines. A line is one record, including its traceback."""
+    """Any thread can add records. The oldest lines are dropped, so a long traceback loses only its start."""
 
     def __init__(self) -> None:
         self.is_open = True
@@ -18,10 +19,10 @@ class RunLog:
         self._size = self._dropped = 0
 
     def add(self, line: bytes, dropped: int = 0) -> None:
-        """`dropped` is the number of bytes that were already cut from the start of the line."""
+        """`line` can contain newlines. `dropped` is the number of bytes that were already cut from its start."""
         with self._lock:
             if self.is_open:
-                self._lines.append(line)
+                self._lines.extend(io.BytesIO(line).readlines())  # `splitlines` would also split at "\r".
                 self._size += len(line)
                 self._dropped += dropped
                 self._trim(MAX_LOG_BYTES)
@@ -36,15 +37,13 @@ class RunLog:
     def _trim(self, limit: int) -> None:
         while self._size > limit:
             line = self._lines.popleft()
-            kept = b"" if self._lines else end_of(line, limit)
+            kept = b"" if self._lines else _end_of(line, limit)
             if kept:
                 self._lines.append(kept)
             self._size -= len(line) - len(kept)
             self._dropped += len(line) - len(kept)
 
 
-def end_of(line: bytes, limit: int) -> bytes:
-    """Returns at most the last `limit` bytes of UTF-8 text, starting at a character boundary."""
-    if len(line) <= limit:
-        return line
+def _end_of(line: bytes, limit: int) -> bytes:
+    """Returns at most the last `limit` bytes of a longer UTF-8 line, starting at a character boundary."""
     return line[len(line) - limit :].decode(errors="ignore").encode()
