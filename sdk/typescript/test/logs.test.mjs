@@ -24,8 +24,8 @@ const withoutTimes = ({ log }) => log.replaceAll(TIME, "");
 function recorder(methods = ["info", "warn", "error"]) {
   const logger = { lines: [] };
   for (const method of methods) {
-    logger[method] = function (message) {
-      this.lines.push(`${method}: ${message}`);
+    logger[method] = function (...values) {
+      this.lines.push(`${method}: ${format(...values)}`);
     };
   }
   return logger;
@@ -49,7 +49,7 @@ async function start(t, handler) {
 
 function tailOf(...messages) {
   const tail = new LogTail();
-  for (const message of messages) tail.add("info", message);
+  for (const message of messages) tail.add("info", [message]);
   const { log, droppedLogBytes } = tail.captured();
   const total = messages.reduce((sum, text) => sum + Buffer.byteLength(`2027-01-05T02:41:10.123Z INFO ${text}\n`), 0);
   assert.equal(log.length + droppedLogBytes, total);
@@ -59,11 +59,11 @@ function tailOf(...messages) {
 
 test("without a logger, each method writes to the same method of the console", async (t) => {
   const lines = [];
-  for (const method of METHODS) t.mock.method(console, method, (message) => lines.push([method, message]));
+  for (const method of METHODS) t.mock.method(console, method, (...values) => lines.push([method, ...values]));
   await invoke(undefined, logEachLevel);
   assert.deepEqual(
     lines,
-    METHODS.map((method) => [method, `from ${method}`]),
+    METHODS.map((method) => [method, "from %s", method]),
   );
 });
 
@@ -76,13 +76,20 @@ test("the worker's logger gets every line, even if it has no debug level", async
   assert.deepEqual(full.lines, ["debug: from debug", ...others]);
 });
 
-test("a value that cannot be formatted does not fail the handler or hide the other values", async () => {
-  const logger = recorder();
-  await invoke(logger, ({ log: { info } }) => {
+test("the worker's logger gets the original arguments, so that it can mask their keys", async (t) => {
+  const [info, user] = [t.mock.fn(), { password: "hunter2" }];
+  await invoke({ ...recorder(), info }, (pkg) => pkg.log.info(user, "signed in"));
+  assert.deepEqual(info.mock.calls[0].arguments, [user, "signed in"]);
+});
+
+test("a value that cannot be formatted does not fail the handler or hide the other values", async (t) => {
+  const job = await start(t, ({ log: { info } }) => {
     info("%j", 1n);
     info("before", { [Symbol.for("nodejs.util.inspect.custom")]: () => assert.fail() }, 2);
   });
-  assert.deepEqual(logger.lines, ["info: %j 1n", "info: before [a value that cannot be formatted] 2"]);
+  await job.result();
+  const [run] = await runs(t, job);
+  assert.equal(withoutTimes(run), "INFO %j 1n\nINFO before [a value that cannot be formatted] 2\n");
 });
 
 test("middleware can replace the logger", async () => {
@@ -108,18 +115,49 @@ test("invoke passes on the lines of children, and invokeBatch those of a batch",
   assert.deepEqual(logger.lines, ["info: child", "info: batch"]);
 });
 
-test("the tail drops whole messages, and counts bytes", () => {
+test("the tail drops whole lines, and counts bytes", () => {
   const filling = "é".repeat(2_032) + "x"; // half of the limit, with the time and the level
   assert.equal(tailOf("first", filling, filling).bytes, LOG_BYTES);
   assert.equal(withoutTimes(tailOf(filling, `${filling}x`)), `INFO ${filling}x\n`);
   assert.equal(withoutTimes(tailOf("x".repeat(LOG_BYTES), "last")), "INFO last\n");
 });
 
-test("the tail cuts a long message between characters", () => {
+test("a long message loses only its first lines", () => {
+  const frame = `${"x".repeat(99)}\n`;
+  const long = `failed\n${frame.repeat(160)}end`;
+  assert.equal(tailOf("first", long).log, `${frame.repeat(81)}end\n`);
+  assert.equal(withoutTimes(tailOf("first", long, "next")), `${frame.repeat(81)}end\nINFO next\n`);
+});
+
+test("a long stack keeps its first frames, its causes and what follows it", () => {
+  const deep = (message, options) => {
+    const stack = `Error: ${message}${`\n    at ${message} (${"x".repeat(90)}.js:1:1)`.repeat(160)}`;
+    return Object.assign(new Error(message, options), { stack });
+  };
+  const tail = new LogTail();
+  tail.add("info", ["before"]);
+  tail.add("error", ["failed", deep("outer", { cause: deep("inner") }), "twice"]);
+  const lines = withoutTimes({ log: new TextDecoder().decode(tail.captured().log) }).split("\n");
+  assert.deepEqual(
+    lines.filter((line) => !line.endsWith(":1:1)")).map((line) => line.trim().replace(/\(.*\)/, "()")),
+    [
+      "INFO before",
+      "ERROR failed Error: outer",
+      "... 144 more",
+      "at outer () {",
+      "[cause]: Error: inner",
+      "... 144 more",
+      "} twice",
+      "",
+    ],
+  );
+});
+
+test("the tail cuts a long line between characters", () => {
   for (const character of ["x", "é", "€", "😀"]) {
     for (const padding of ["", "y", "yy", "yyy"]) {
       const kept = Math.floor((LOG_BYTES - 1 - padding.length) / Buffer.byteLength(character));
-      assert.equal(tailOf("first", character.repeat(10_000) + padding).log, `${character.repeat(kept)}${padding}\n`);
+      assert.equal(tailOf("first\n", character.repeat(10_000) + padding).log, `${character.repeat(kept)}${padding}\n`);
     }
   }
 });
@@ -139,7 +177,7 @@ test("logs count towards the size of a request", () => {
   }
 });
 
-test("a task's lines reach the history with their levels and stacks, even if the worker's logger throws", async (t) => {
+test("a task's lines at INFO and above reach the history with their stacks, even if the worker's logger throws", async (t) => {
   const task = defineTask({ name: "logging", queue: await node.queue({ historyDetails: true }) });
   const error = new Error("broken");
   const handler = (_, pkg) => {
@@ -151,9 +189,9 @@ test("a task's lines reach the history with their levels and stacks, even if the
   const job = await task.submit(node.client);
   await job.result();
   const [run] = await runs(t, job);
-  const levels = "DEBUG from debug\nINFO from info\nINFO from log\nWARN from warn\nERROR from error\n";
+  const levels = "INFO from info\nINFO from log\nWARN from warn\nERROR from error\n";
   assert.equal(withoutTimes(run), `${levels}ERROR lone \ufffd { n: 1 } ${format(error)}\n`);
-  assert.equal(run.log.match(TIME).length, 6);
+  assert.equal(run.log.match(TIME).length, 5);
 });
 
 for (const [outcome, end] of Object.entries({

@@ -191,9 +191,9 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     this.#progress.report(fraction, message);
   }
 
-  output(method: LogMethod, message: string): void {
-    if (this.message.captureLog) (this.#logTail ??= new LogTail()).add(method, message);
-    this.owner.output(method, message);
+  output(method: LogMethod, values: unknown[]): void {
+    if (this.message.captureLog) (this.#logTail ??= new LogTail()).add(method, values);
+    this.owner.output(method, values);
   }
 
   get steps(): Steps {

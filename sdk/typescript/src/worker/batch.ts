@@ -60,8 +60,8 @@ export class Member implements DeliveryOwner {
   progress(): void {}
 
   /** A batch's lines are not captured. */
-  output(method: LogMethod, message: string): void {
-    this.owner.output(method, message);
+  output(method: LogMethod, values: unknown[]): void {
+    this.owner.output(method, values);
   }
 
   isCancelled(): boolean {

@@ -23,7 +23,7 @@ export interface DeliveryOwner {
   readonly steps: Steps;
   readonly startedSteps: Steps | undefined;
   isCancelled(): boolean;
-  output(method: LogMethod, message: string): void;
+  output(method: LogMethod, values: unknown[]): void;
   progress(fraction: number, message: string): void;
   saveCheckpoint(value: unknown): Promise<void>;
   addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void;
@@ -107,13 +107,14 @@ export class Delivery extends PayloadReader {
 
   /**
    * Writes to the worker's `logger`, or to the console if it has none. If the queue has `historyDetails`, the last 8 KiB
-   * of each run are also kept in the package's history, except in a batch handler.
+   * of each run are also kept in the package's history, except for `debug` and in a batch handler. The logger's
+   * redaction does not apply to them.
    *
    * @example
    * pkg.log.info("resizing %s to %d pixels", name, width);
    */
   get log(): JobLogger {
-    return (this.#log ??= createJobLogger((method, message) => this.#owner.output(method, message)));
+    return (this.#log ??= createJobLogger((method, values) => this.#owner.output(method, values)));
   }
 
   /** Middleware can replace the logger. Only what reaches the original one is kept in the history. */

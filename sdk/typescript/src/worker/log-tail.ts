@@ -2,39 +2,41 @@
 
 import { MAX_LOG_BYTES } from "../limits";
 import type { CapturedLog } from "../session/protocol";
+import { formatMessage } from "./log-format";
 import type { LogMethod } from "./logger";
 
-const LEVELS: Record<LogMethod, string> = { debug: "DEBUG", info: "INFO", log: "INFO", warn: "WARN", error: "ERROR" };
+/** Debug messages are not kept. */
+const LEVELS: Partial<Record<LogMethod, string>> = { info: "INFO", log: "INFO", warn: "WARN", error: "ERROR" };
+const NEWLINE = 0x0a;
 
 /** The log of a handler that has logged nothing. */
 export const EMPTY_LOG: CapturedLog = { log: new Uint8Array() };
 
 export class LogTail {
-  /** One entry for each message, which can contain line breaks. */
-  readonly #lines: string[] = [];
-  #keptBytes = 0;
+  #kept: Buffer = Buffer.alloc(0);
   #totalBytes = 0;
 
-  add(method: LogMethod, message: string): void {
-    let line = `${new Date().toISOString()} ${LEVELS[method]} ${message}\n`;
-    const bytes = Buffer.byteLength(line);
-    this.#totalBytes += bytes;
-    if (bytes > MAX_LOG_BYTES) line = endOf(line);
-    this.#lines.push(line);
-    this.#keptBytes += Buffer.byteLength(line);
-    while (this.#keptBytes > MAX_LOG_BYTES) this.#keptBytes -= Buffer.byteLength(this.#lines.shift()!);
+  add(method: LogMethod, values: unknown[]): void {
+    const level = LEVELS[method];
+    if (!level) return;
+    const record = Buffer.from(`${new Date().toISOString()} ${level} ${formatMessage(values)}\n`);
+    this.#totalBytes += record.length;
+    // `endOf` needs one more byte than it keeps, to see whether those start a line.
+    this.#kept = endOf(Buffer.concat([this.#kept, record.subarray(-MAX_LOG_BYTES - 1)]));
   }
 
   captured(): CapturedLog {
-    return { log: new TextEncoder().encode(this.#lines.join("")), droppedLogBytes: this.#totalBytes - this.#keptBytes };
+    return { log: new Uint8Array(this.#kept), droppedLogBytes: this.#totalBytes - this.#kept.length };
   }
 }
 
-/** The whole characters within the last `MAX_LOG_BYTES` of a longer line. */
-function endOf(line: string): string {
-  const bytes = Buffer.from(line.slice(-MAX_LOG_BYTES)).subarray(-MAX_LOG_BYTES);
-  const start = bytes.findIndex((byte) => !isContinuation(byte));
-  return bytes.toString("utf8", start);
+/** The whole lines within the last `MAX_LOG_BYTES`, or the whole characters if the last line is longer than that. */
+function endOf(log: Buffer): Buffer {
+  if (log.length <= MAX_LOG_BYTES) return log;
+  const lines = log.subarray(log.indexOf(NEWLINE, -MAX_LOG_BYTES - 1) + 1);
+  if (lines.length > 0) return lines;
+  const bytes = log.subarray(-MAX_LOG_BYTES);
+  return bytes.subarray(bytes.findIndex((byte) => !isContinuation(byte)));
 }
 
 function isContinuation(byte: number): boolean {

@@ -35,10 +35,16 @@ const SLICE_MS = 10;
 /** How long an immediate stop waits, after its last handler, for the cluster to confirm the releases. */
 const STOP_MS = 3_000;
 
-/** Receives the messages of the worker and of `Delivery.log`. `console` and most logging libraries fit. */
-export type Logger = Record<Level, (message: string) => void> & {
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- `unknown` would reject loggers with typed parameters.
+type LogFunction = (message: string, ...values: any[]) => void;
+
+/**
+ * Receives the worker's messages, each as one string, and the arguments of `Delivery.log` unchanged: the first of
+ * those is a string only if the handler passes one. `console` and most logging libraries fit.
+ */
+export type Logger = Record<Level, LogFunction> & {
   /** Without it, a handler's debug messages go to `info`. */
-  debug?: (message: string) => void;
+  debug?: LogFunction;
 };
 
 export interface RuntimeOptions {
