@@ -123,6 +123,20 @@ func TestWholeLinesAreDroppedFromTheFront(t *testing.T) {
 	equal(t, string(log), all.String()[dropped:])
 }
 
+func TestALongRecordLosesOnlyItsFirstLines(t *testing.T) {
+	frame := strings.Repeat("x", 99) + "\n"
+	for _, later := range []string{"", strings.Repeat("y", 99) + "\n"} {
+		var tail Tail
+		records := []string{"first\n", "failed\n" + strings.Repeat(frame, 160), later}
+		for _, record := range records {
+			tail.add(record)
+		}
+		log, dropped := tail.Close()
+		equal(t, len(log), 81*len(frame))
+		equal(t, string(log), strings.Join(records, "")[dropped:])
+	}
+}
+
 func TestALongLineKeepsItsEndFromACharacterBoundary(t *testing.T) {
 	var tail Tail
 	line := strings.Repeat("😀", MaxBytes) + "\n"

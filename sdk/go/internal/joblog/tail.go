@@ -18,17 +18,24 @@ type Tail struct {
 	closed  bool
 }
 
-// add appends a line, and drops the oldest ones that no longer fit. Of a line that is too long, it keeps the end.
-func (t *Tail) add(line string) {
-	line = strings.ToValidUTF8(line, "\uFFFD")
-	length := len(line)
-	if length > MaxBytes {
-		line = strings.Clone(strings.ToValidUTF8(line[length-MaxBytes:], ""))
-	}
+// add appends the lines of a record. Later lines displace them one by one, so a long record loses only its start.
+func (t *Tail) add(record string) {
+	record = strings.ToValidUTF8(record, "\uFFFD")
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
 		return
+	}
+	for line := range strings.Lines(record) {
+		t.addLine(line)
+	}
+}
+
+// addLine appends a line, and drops the oldest ones that no longer fit. Of a line that is too long, it keeps the end.
+func (t *Tail) addLine(line string) {
+	length := len(line)
+	if length > MaxBytes {
+		line = strings.ToValidUTF8(line[length-MaxBytes:], "")
 	}
 	for len(t.lines) > 0 && t.bytes+length > MaxBytes {
 		t.bytes -= len(t.lines[0])
@@ -36,7 +43,7 @@ func (t *Tail) add(line string) {
 		t.lines[0] = ""
 		t.lines = t.lines[1:]
 	}
-	t.lines = append(t.lines, line)
+	t.lines = append(t.lines, strings.Clone(line)) // A substring would keep its whole record in memory.
 	t.bytes += len(line)
 	t.dropped += uint64(length - len(line))
 }
