@@ -55,8 +55,11 @@ public record Classification(String code, boolean permanent, boolean rollBack, D
         if (!(error instanceof AttemptFailure)) {
             error.printStackTrace(new PrintWriter(text.append("\n\n")));
         }
-        return failed.setMessage(Protos.truncate(text.toString(), MAX_MESSAGE_BYTES))
-                .build();
+        String message = text.toString();
+        if (!StackTraces.fits(message, MAX_MESSAGE_BYTES)) {
+            message = StackTraces.abbreviate(message, MAX_MESSAGE_BYTES);
+        }
+        return failed.setMessage(Protos.truncate(message, MAX_MESSAGE_BYTES)).build();
     }
 
     public static String messageOf(Throwable error) {

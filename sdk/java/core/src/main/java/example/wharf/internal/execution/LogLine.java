@@ -1,5 +1,6 @@
 package example.wharf.internal.execution;
 
+import example.wharf.internal.StackTraces;
 import java.io.PrintWriter;
 import java.io.StringWriter;
 import java.time.Instant;
@@ -15,6 +16,9 @@ import org.slf4j.helpers.NormalizedParameters;
 final class LogLine {
     private static final DateTimeFormatter TIME =
             new DateTimeFormatterBuilder().appendInstant(3).toFormatter(Locale.ROOT);
+
+    /** Leaves space for the lines around a stack trace. */
+    private static final int MAX_TRACE_BYTES = LogTail.MAX_BYTES * 3 / 4;
 
     private LogLine() {}
 
@@ -33,7 +37,7 @@ final class LogLine {
         }
         line.append('\n');
         if (call.getThrowable() != null) {
-            line.append(stackTrace(call.getThrowable()));
+            line.append(StackTraces.abbreviate(stackTrace(call.getThrowable()), MAX_TRACE_BYTES));
         }
         return line.toString();
     }

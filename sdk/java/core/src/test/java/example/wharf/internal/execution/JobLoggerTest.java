@@ -2,9 +2,12 @@ package example.wharf.internal.execution;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import example.wharf.internal.Classification;
+import example.wharf.v1.Delivery;
 import example.wharf.v1.RunReport;
 import java.io.IOException;
 import java.time.Instant;
+import java.util.Arrays;
 import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
@@ -107,6 +110,59 @@ class JobLoggerTest {
         RunReport report = close();
         assertThat(report.getLog().toStringUtf8()).hasSize(LogTail.MAX_BYTES).isEqualTo(all.substring((int)
                 report.getDroppedLogBytes()));
+    }
+
+    @Test
+    void aLongRecordLosesOnlyItsFirstLines() {
+        String frame = "x".repeat(99) + "\n";
+        tail.add("first\n");
+        tail.add("failed\n" + frame.repeat(160));
+        tail.add("next\n");
+        RunReport report = close();
+        assertThat(report.getLog().toStringUtf8()).isEqualTo(frame.repeat(81) + "next\n");
+        assertThat(report.getDroppedLogBytes()).isEqualTo(13 + 79 * frame.length());
+    }
+
+    /** Returns an exception whose frames are as long as a framework's, and end with ten that all others share. */
+    private static IOException deep(String message, int frames, Throwable cause) {
+        IOException error = new IOException(message, cause);
+        StackTraceElement[] stack = new StackTraceElement[frames];
+        Arrays.setAll(stack, i -> new StackTraceElement("x".repeat(90), i < frames - 10 ? message : "run", "X", 1));
+        error.setStackTrace(stack);
+        return error;
+    }
+
+    @Test
+    void aLongStackTraceLeavesSpaceForOtherLines() {
+        String log = captured(NOPLogger.NOP_LOGGER, logger -> {
+            logger.info("before");
+            logger.error("failed", deep("outer", 160, deep("inner", 100, null)));
+            logger.info("after");
+        });
+        assertThat(log.lines().filter(line -> !line.startsWith("\tat ")))
+                .containsExactly(
+                        "INFO before",
+                        "ERROR failed",
+                        "java.io.IOException: outer",
+                        "\t... 145 more",
+                        "Caused by: java.io.IOException: inner",
+                        "\t... 85 more",
+                        "INFO after");
+        assertThat(log.lines()).hasSize(7 + 2 * 15);
+    }
+
+    private static String failureMessage(Throwable error) {
+        return Classification.failed(Delivery.getDefaultInstance(), error).getMessage();
+    }
+
+    @Test
+    void aFailureMessageIsAbbreviatedOnlyIfItIsTooLong() {
+        assertThat(failureMessage(deep("short", 30, null)).lines()).hasSize(3 + 30);
+        Throwable error = deep("outer", 100, deep("second", 100, deep("third", 100, deep("root", 100, null))));
+        assertThat(failureMessage(error))
+                .startsWith("outer\n\njava.io.IOException: outer")
+                .containsSubsequence("Caused by: ", "second", "Caused by: ", "third", "Caused by: ", "root", ".root(")
+                .endsWith(" more\n");
     }
 
     @Test
