@@ -41,9 +41,9 @@ def until(condition, what):
 
 
 class ClientError(Exception):
-    def __init__(self, reason, message, unknown):
+    def __init__(self, reason, message, unknown, code=None):
         super().__init__(f"{message} ({reason})")
-        self.reason, self.unknown = reason, unknown
+        self.reason, self.unknown, self.code = reason, unknown, code
 
 
 class Adapter:
@@ -80,6 +80,11 @@ class Adapter:
         self.ended = self.begin("work", queue=queue, name=name, concurrency=concurrency)
         return self
 
+    def work_on(self, handlers, name="worker", concurrency=1, exit_when_ended=True):
+        options = {"name": name, "concurrency": concurrency, "exit_when_ended": exit_when_ended}
+        self.ended = self.begin("work_on", handlers=handlers, **options)
+        return self
+
     def ids(self, event):
         """The package of each such event that the adapter has printed."""
         self.catch_up()
@@ -87,6 +92,11 @@ class Adapter:
 
     def expect(self, event, id):
         until(lambda: id in self.ids(event), f"the event `{event}` of package {id}")
+
+    def expect_log(self, text, times=1):
+        """Returns at once without the feature `connection_logs`."""
+        if "connection_logs" not in self.unsupported:
+            until(lambda: self.log().count(text) >= times, f"`{text}` in the log")
 
     def terminate(self):
         self._process.terminate()

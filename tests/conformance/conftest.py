@@ -9,6 +9,7 @@ from adapter import BUILT_IN, Adapter
 from cluster import Cluster
 from core import BUILT_IN_WORKERS
 from proxy import Proxy
+from relay import Relay
 
 QUICK_SEEDS, FULL_SEEDS = (0, 1, 8), range(90)  # Program 8 has a failure that TypeScript withholds.
 CORE_MODULES = ("test_core", "test_core_mutants")
@@ -21,6 +22,12 @@ ONLY_IF_FULL = {
     "celery": ("test_addresses", "test_credentials", "test_handshakes", "test_jwts"),
     "celery-threads": ("test_leases",),
     "python-uvloop": ("test_steps",),
+}
+QUICK_FOR_SOME = ("python", "typescript")
+# Where a client breaks the protocol, by the start of the scenario's name. The scenario must then fail.
+KNOWN_FAILURES = {
+    "test_an_error_page_costs_no_job[rust-(413,)": "HTTP 413 in response to a reconnect ends the worker",
+    "test_an_error_page_ends_a_worker_that_has_had_no_session[rust-": "the worker keeps reconnecting",
 }
 
 
@@ -36,6 +43,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     config.addinivalue_line("markers", "needs(*features): skipped for an adapter that does not support all of them")
     config.addinivalue_line("markers", "full: runs only with --full")
+    config.addinivalue_line("markers", f"quick_for_some: without --full, runs only for {' and '.join(QUICK_FOR_SOME)}")
 
 
 def pytest_generate_tests(metafunc):
@@ -54,15 +62,25 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("seed", option("seed") or (FULL_SEEDS if option("full") else QUICK_SEEDS))
 
 
+def is_quick(item):
+    if item.get_closest_marker("quick_for_some") and item.callspec.params["adapter"] not in QUICK_FOR_SOME:
+        return False
+    return not item.get_closest_marker("full")
+
+
 def pytest_collection_modifyitems(config, items):
     if config.getoption("worker"):
         items[:] = [item for item in items if item.module.__name__ == "test_core"]
     elif not config.getoption("full"):
-        items[:] = [item for item in items if not item.get_closest_marker("full")]
+        items[:] = [item for item in items if is_quick(item)]
     if config.getoption("adapter"):
         items[:] = [item for item in items if item.module.__name__ not in CORE_MODULES]
     if config.getoption("seed"):
         items[:] = [item for item in items if "seed" in item.fixturenames]
+    for name, reason in KNOWN_FAILURES.items():
+        for item in items:
+            if item.name.startswith(name):
+                item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
 
 
 @pytest.fixture(scope="session")
@@ -87,11 +105,16 @@ def command(request, adapter, unsupported):
 
 @pytest.fixture
 def connect(request, command):
-    """Starts an adapter for a cluster. With an address, it does not follow the leader unless that is requested."""
+    """Starts an adapter for a cluster. With an address, it does not follow the leader unless that is requested.
+
+    A variable in `env` whose value is None is unset.
+    """
 
     def start(cluster, addr=None, *, follow_leader=None, timeout=30, env=None, prefix=()):
         settings = {"addr": addr or cluster.addr, "follow_leader": follow_leader or not addr, "timeout": timeout}
-        adapter = Adapter([*prefix, *command], cluster.env | cluster.variables() | (env or {}), **settings)
+        variables = cluster.env | cluster.variables() | (env or {})
+        variables = {name: value for name, value in variables.items() if value is not None}
+        adapter = Adapter([*prefix, *command], variables, **settings)
         request.addfinalizer(lambda: print(adapter.close()))
         return adapter
 
@@ -119,6 +142,14 @@ def node(tmp_path_factory):
         yield cluster.start_all()
 
 
+@pytest.fixture(scope="session")
+def secure_node(tmp_path_factory):
+    """Like `node`, with TLS and tokens. A disconnected worker keeps its leases, on a slow machine too."""
+    with Cluster(tmp_path_factory.mktemp("secure"), secure=True) as cluster:
+        cluster.start_all().run("cluster", "set", "--session-grace=10m")
+        yield cluster
+
+
 @pytest.fixture
 def queue(node):
     return node.client.create_queue(f"q-{uuid.uuid4().hex[:12]}").name
@@ -135,6 +166,18 @@ def link(request, node):
     proxy = Proxy(node.direct[1])
     request.addfinalizer(proxy.close)
     return proxy
+
+
+@pytest.fixture
+def relay(request, node):
+    """Starts a gRPC proxy to the shared node, which passes each call to a function first. Returns its address."""
+
+    def start(intercept):
+        started = Relay(node.direct[1], intercept)
+        request.addfinalizer(started.close)
+        return started.addr
+
+    return start
 
 
 class Gate(str):

@@ -39,7 +39,7 @@ class Interpreter:
         self._jobs: dict[str, Job] = {}
         self._numbers = itertools.count()
         adapter.on_event = lambda event: self.job(event["id"]).note(event)
-        adapter.begin("interpret", queue=queue, concurrency=CONCURRENCY)
+        adapter.ended = adapter.begin("interpret", queue=queue, concurrency=CONCURRENCY)
 
     def job(self, id: str) -> "Job":
         return self._jobs.get(id) or self._jobs.setdefault(id, Job(self, id))

@@ -63,16 +63,41 @@ def test_a_hint_is_followed(connect, new_cluster, secure):
     until(lambda: carries_submits(cluster.links[1], producer, ids), "the move to the advertised address")
 
 
-def test_a_hint_cannot_lead_to_another_cluster(connect, new_cluster, node, queue):
-    cluster = new_cluster()
-    cluster.client.create_queue(queue)
-    cluster.links[1].target = node.direct[1]
+def submit_despite_hint(connect, cluster, other, queue):
+    """Checks that all submits reach `cluster`, whose leader's address leads to `other`."""
+    cluster.links[1].target = other.direct[1]
     producer = connect(cluster, cluster.direct[1], follow_leader=True)
     ids = map(str, itertools.count())
     until(lambda: producer.submit(queue, next(ids)) or cluster.links[1].uploaded, "a connection to the other cluster")
     for _ in range(20):
         producer.submit(queue, next(ids))
-    assert [each.client.get_queue(queue).stats.ready for each in (cluster, node)] == [int(next(ids)), 0]
+    assert cluster.client.get_queue(queue).stats.ready == int(next(ids))
+
+
+def test_a_hint_cannot_lead_to_another_cluster(connect, new_cluster, node, queue):
+    cluster = new_cluster()
+    cluster.client.create_queue(queue)
+    submit_despite_hint(connect, cluster, node, queue)
+    assert node.client.get_queue(queue).stats.ready == 0
+
+
+@pytest.mark.quick_for_some
+def test_a_hint_cannot_lead_to_a_cluster_that_requires_a_token(connect, new_cluster, tmp_path_factory):
+    other = new_cluster(directory=tmp_path_factory.mktemp("other"))
+    other.run("auth", "enable")
+    submit_despite_hint(connect, new_cluster(), other, "jobs")
+
+
+@pytest.mark.quick_for_some
+def test_a_hint_in_a_refusal_cannot_lead_to_another_cluster(connect, node, queue, relay):
+    def refuse(call):
+        call.refuse("UNAVAILABLE", "SHUTTING_DOWN", ("wharf-leader", node.direct[1]), ("wharf-cluster", "another"))
+
+    producer = connect(node, relay(refuse), follow_leader=True, timeout=1.5)
+    with pytest.raises(ClientError) as caught:
+        producer.submit(queue, "a")
+    assert caught.value.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED") or "status_codes" in producer.unsupported
+    assert node.client.get_queue(queue).stats.ready == 0
 
 
 def leave_cut_off_node(cluster, start, fail):

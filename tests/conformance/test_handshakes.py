@@ -1,10 +1,12 @@
 """Nodes that are slow to accept connections, as when a large fleet reconnects."""
 
 import itertools
+import time
 
 import pytest
 from adapter import SOON, until
 from cluster import STEADY_LEADER
+from proxy import Proxy
 from test_addresses import carries_submits
 
 
@@ -71,3 +73,21 @@ def test_a_handshake_that_never_finishes_is_replaced_within_the_failover_grace(c
     until(lambda: link.connections, "the first connection")
     link.handshake = 0
     submitting.result(SOON)
+
+
+@pytest.mark.needs("slow_welcome")
+@pytest.mark.full
+def test_a_slow_welcome_is_awaited(request, connect, node, producer, queue, relay):
+    hellos = []
+
+    def intercept(call):
+        if call.method == "Work":
+            hellos.append(call)
+            time.sleep(10)
+
+    link = Proxy(relay(intercept))
+    request.addfinalizer(link.close)
+    connect(node, link.addr).work(queue)
+    producer.submit(queue, "a")
+    assert node.client.wait(queue, "a", timeout=SOON).state == "COMPLETED"
+    assert (len(hellos), link.connections) == (1, 1)

@@ -192,6 +192,28 @@ def test_only_the_last_failure_of_a_step_is_an_outcome(worker):
     assert calls(job) == {"ship": 2, "refund": 4}
 
 
+@pytest.mark.needs("step_refusals")
+@pytest.mark.parametrize(
+    ("child", "code", "attempts"), [({"group": "g"}, "WOULD_DEADLOCK", 1), ({"queue": "missing"}, "CHILD_REJECTED", 2)]
+)
+@pytest.mark.quick_for_some
+def test_a_refused_call_is_retried_unless_it_would_deadlock(worker, child, code, attempts):
+    dead = worker.submit(call("child", of=[step("work", **child)]), group="g", max_attempts=2).ended()
+    assert (dead.state, dead.last_failure.code, dead.attempts) == ("DEAD", code, attempts)
+
+
+@pytest.mark.needs("step_refusals")
+@pytest.mark.quick_for_some
+def test_results_beyond_the_limit_end_the_package(worker):
+    payload = {"program": block("seq", step("a"), step("b")), "result_bytes": 1_500_000}
+    job = worker.job(worker.client.submit(worker.queue, payload, max_attempts=2).id)
+    for name in "ab":
+        job.finish(name)
+    dead = job.ended()
+    assert (dead.state, dead.last_failure.code, dead.attempts) == ("DEAD", "STEP_LIMIT", 1)
+    assert [each.name for each in job.steps("RUN")] == ["a"]
+
+
 def test_a_call_that_times_out_cancels_its_child(worker):
     job = worker.submit(block("try", call("slow", of=[sleep("nap")], seconds=AT_ONCE), step("undo")))
     job.interrupt(job.running("undo"), "crash")

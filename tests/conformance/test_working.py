@@ -1,7 +1,11 @@
 """Results, failures, cancellation, draining and steps."""
 
+import threading
+
 import pytest
 from adapter import SOON, until
+
+import wharf
 
 
 def test_each_package_runs_once(connect, node, producer, queue):
@@ -74,7 +78,7 @@ def test_a_drain_finishes_the_running_package_and_takes_no_more(connect, node, p
         worker.terminate()
         until(lambda: node.client.get(queue, "b").state == "READY" or "retries" in worker.unsupported, "the release")
     else:
-        node.client.drain_worker(node.client.list_workers(queue)[0].session)
+        assert node.client.drain_worker(node.client.list_workers(queue)[0].session).status == "DRAINING"
         producer.submit(queue, "b")
     gate.open()
     worker.ended.result(SOON)
@@ -92,6 +96,46 @@ def test_an_idle_worker_exits_when_it_is_drained(connect, node, link, queue):
     worker.ended.result(SOON)
 
 
+@pytest.mark.needs("end_of_work")
+@pytest.mark.quick_for_some
+def test_a_worker_runs_a_sealed_backlog_at_its_concurrency_and_exits(connect, node, queue, gate):
+    held = node.client.submit_many(wharf.NewPackage(queue, {"gate": gate}) for _ in range(6))
+    backlog = node.client.submit_many(wharf.NewPackage(queue, {}) for _ in range(2994))
+    node.client.seal_queue(queue)
+    worker = connect(node).work(queue, concurrency=5)
+    until(lambda: len(worker.ids("started")) >= 5 and held[-1].get().state == "LEASED", "the prefetch")
+    assert sorted(worker.ids("started")) == sorted(each.id for each in held[:5])
+    gate.open()
+    worker.ended.result(SOON)
+    assert sorted(worker.ids("started")) == sorted(each.id for each in [*held, *backlog])
+    assert (node.client.get_queue(queue).stats.completed, node.client.list_workers(queue)) == (3000, [])
+
+
+@pytest.mark.needs("end_of_work")
+@pytest.mark.quick_for_some
+def test_a_worker_exits_when_its_queue_is_deleted(connect, node, queue):
+    worker = connect(node).work(queue, "first")
+    assert until(lambda: node.client.list_workers(queue), "the session")[0].worker == "first"
+    node.client.delete_queue(queue)
+    worker.ended.result(SOON)
+
+
+@pytest.mark.needs("steps")
+@pytest.mark.quick_for_some
+def test_a_draining_worker_exits_once_its_package_is_suspended(connect, node, queue, relay):
+    draining = threading.Event()
+    addr = relay(lambda call: call.method == "RecordSteps" and draining.wait(SOON))
+    job, worker = node.client.submit(queue, {"steps": True}), connect(node, addr).work(queue)
+    worker.expect("step", job.id)
+    worker.terminate()
+    until(lambda: node.client.list_workers(queue)[0].status == "DRAINING", "the drain")
+    draining.set()
+    worker.ended.result(SOON)
+    first, nap = job.steps()
+    assert (first.status, nap.type, job.get().attempts, job.get().last_failure) == ("COMPLETED", "SLEEP", 0, None)
+    assert "failed" not in worker.log() and "discarded" not in worker.log()
+
+
 @pytest.mark.needs("steps")
 def test_a_step_runs_once_across_waits_and_workers(connect, node, producer, queue):
     first = connect(node).work(queue)
@@ -104,6 +148,29 @@ def test_a_step_runs_once_across_waits_and_workers(connect, node, producer, queu
     package = node.client.wait(queue, "a", timeout=SOON)
     assert (package.state, package.attempts) == ("COMPLETED", 1)
     assert (first.ids("step"), second.ids("step"), second.ids("started")) == (["a"], [], ["a"])
+
+
+@pytest.mark.needs("stall_detection")
+@pytest.mark.quick_for_some
+def test_the_prefetch_grows_for_fast_packages_and_shrinks_behind_a_slow_one(connect, node, queue, gate):
+    def session():
+        return until(lambda: node.client.list_workers(queue), "the session")[0]
+
+    worker = connect(node).work(queue)
+    assert session().max_in_flight == 2
+    until(lambda: node.client.call(queue, {}) and session().max_in_flight > 8, "a larger credit without a backlog")
+    fast = len(worker.ids("started")) + 2000
+    node.client.submit_many(wharf.NewPackage(queue, {}) for _ in range(2000))
+    until(lambda: node.client.get_queue(queue).stats.completed == fast, "the completions")
+    assert session().max_in_flight > 30
+    slow = node.client.submit_many(wharf.NewPackage(queue, {"gate": gate}, priority=0) for _ in range(100))
+    worker.expect("started", slow[0].id)
+    # The aim is 2, but a change from 3 is too small to be worth a request.
+    until(lambda: (now := session()).leased <= now.max_in_flight <= 3, "the release of the surplus")
+    urgent = node.client.submit(queue, {}, priority=9)
+    gate.open()
+    urgent.wait(SOON)
+    assert worker.ids("started")[fast:].index(urgent.id) <= 4
 
 
 @pytest.mark.full  # It needs the speed of an optimized server.

@@ -13,12 +13,17 @@ settings = connect(
         "bulk",
         "bulk_outcomes",
         "cancellation",
+        "connection_logs",
+        "end_of_work",
         "fatal_errors",
         "flow_control",
         "logs",
         "results",
         "retries",
+        "stall_detection",
+        "status_codes",
         "steps",
+        "subscriptions",
         "waits",
     ]
 )

@@ -24,7 +24,7 @@ def describe(error):
     while not isinstance(cause, wharf.Error) and cause.__cause__:
         cause = cause.__cause__
     reason, unknown = getattr(cause, "reason", ""), getattr(cause, "outcome_unknown", True)
-    return {"reason": reason, "message": str(cause), "unknown": unknown}
+    return {"reason": reason, "message": str(cause), "unknown": unknown, "code": getattr(cause, "code", "")}
 
 
 def serve(commands):
@@ -38,7 +38,7 @@ def serve(commands):
 
     def read():
         for command in map(json.loads, sys.stdin):
-            if command["command"] in ("work", "work_batches"):
+            if command["command"] in ("work", "work_batches", "work_on"):
                 work.put(command)
                 return
             threading.Thread(target=execute, kwargs=command, daemon=True).start()

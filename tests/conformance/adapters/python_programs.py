@@ -66,7 +66,11 @@ class Run:
 
     def child(self, name: str, program: Program) -> wharf.NewPackage:
         id = f"{self.package.id}.{name}"
-        return wharf.NewPackage(self.package.queue, {"program": program}, id=id, max_attempts=1)
+        queue, group = program.get("queue", self.package.queue), program.get("group", "")
+        return wharf.NewPackage(queue, {"program": program}, id=id, group=group, max_attempts=1)
+
+    def result(self, name: str) -> str:
+        return name + " " * self.job.get("result_bytes", 0)
 
     def start_function(self, name: str) -> Future[bool]:
         fails = functions[f"{self.package.id} {self.package.fence} {name}"] = Future()
@@ -86,7 +90,7 @@ def handle_blocking(package: wharf.Delivery) -> object:
     def function(name: str) -> str:
         if run.start_function(name).result():
             raise Refused(f"{name} failed")
-        return name
+        return run.result(name)
 
     def evaluate(program: Program) -> object:
         parts = program.get("of", [])
@@ -124,7 +128,7 @@ async def handle_async(package: wharf.AsyncDelivery) -> object:
     async def function(name: str) -> str:
         if await asyncio.wrap_future(run.start_function(name)):
             raise Refused(f"{name} failed")
-        return name
+        return run.result(name)
 
     async def race(program: Program) -> tuple[int, object]:
         if program["op"] == "first" and not program.get("native"):

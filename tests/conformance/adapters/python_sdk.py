@@ -15,6 +15,8 @@ timeout = settings.pop("timeout")
 client = wharf.Client(**settings, timeout=timeout)
 log = logging.getLogger("job")
 log.setLevel(logging.INFO)
+logging.getLogger("wharf").setLevel(logging.INFO)
+logging.getLogger("wharf").addHandler(logging.StreamHandler())
 
 
 def submit(queue, id, job):
@@ -38,31 +40,40 @@ def watch(queue):
         send(event="completed", id=event.package.id)
 
 
+def handle(name, package):
+    job = package.json()
+    send(event="started", id=package.id)
+    for number in range(job.get("log", 0)):
+        log.info("line %s %d %d", package.id, package.redeliveries, number)
+        time.sleep(0.002)
+    if job.get("snooze") and not package.redeliveries:
+        package.snooze(0.1)
+    if job.get("steps"):
+        package.step("first", lambda: send(event="step", id=package.id))
+        package.sleep("nap", 0.1)
+        package.wait_signal("go")
+    wait(job, package.id, lambda: package.cancelled)
+    if job.get("pause") and not package.redeliveries:
+        raise wharf.PauseGroup(3600)
+    if job.get("permanent"):
+        raise wharf.PermanentFailure("failed on purpose")
+    if package.attempt <= job.get("failures", 0):
+        raise RuntimeError("failed on purpose")
+    return name + " " * job.get("result_bytes", 0)
+
+
 def work(queue, name, concurrency):
-    worker = wharf.Worker(**settings, name=name, concurrency=concurrency)
+    work_on([{"queue": queue}], name, concurrency, exit_when_ended=True)
 
-    @worker.handler(queue)
-    def handle(package):
-        job = package.json()
-        send(event="started", id=package.id)
-        for number in range(job.get("log", 0)):
-            log.info("line %s %d %d", package.id, package.redeliveries, number)
-            time.sleep(0.002)
-        if job.get("snooze") and not package.redeliveries:
-            package.snooze(0.1)
-        if job.get("steps"):
-            package.step("first", lambda: send(event="step", id=package.id))
-            package.sleep("nap", 0.1)
-            package.wait_signal("go")
-        wait(job, package.id, lambda: package.cancelled)
-        if job.get("pause") and not package.redeliveries:
-            raise wharf.PauseGroup(3600)
-        if job.get("permanent"):
-            raise wharf.PermanentFailure("failed on purpose")
-        if package.attempt <= job.get("failures", 0):
-            raise RuntimeError("failed on purpose")
-        return name + " " * job.get("result_bytes", 0)
 
+def work_on(handlers, name, concurrency, exit_when_ended):
+    worker = wharf.Worker(**settings, name=name, concurrency=concurrency, exit_when_ended=exit_when_ended)
+    for each in handlers:
+        if batch := each.get("batch"):
+            register = worker.batch_handler(each["queue"], size=batch["size"], wait=batch["seconds"])
+            register(lambda packages: [handle(name, package) for package in packages])
+        else:
+            worker.handler(each["queue"], kind=each.get("kind"))(lambda package: handle(name, package))
     worker.run()
 
 
@@ -99,6 +110,7 @@ serve(
         "wait": lambda queue, id: client.wait(queue, id).state,
         "watch": watch,
         "work": work,
+        "work_on": work_on,
         "work_batches": work_batches,
         "interpret": interpret,
         "finish": finish,

@@ -47,7 +47,18 @@ struct Job {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
-    println!("{}", json!({ "unsupported": ["bulk_outcomes", "race"] }));
+    let unsupported = [
+        "bulk_outcomes",
+        "connection_logs",
+        "race",
+        "reloads_certificates",
+        "slow_welcome",
+        "stall_detection",
+        "status_codes",
+        "step_refusals",
+        "subscriptions",
+    ];
+    println!("{}", json!({ "unsupported": unsupported }));
     let mut commands = std::io::stdin().lines().map(|line| serde_json::from_str::<Command>(&line.expect("a line")));
     let Some(settings) = commands.next().transpose()? else { return Ok(()) };
     let client = Client::builder(&settings.addr)

@@ -26,7 +26,7 @@ export function interpret(pkg, send) {
     send({ event: "function", id, fence, name, key: pkg.idempotencyKey(name) });
     const fails = await new Promise((resolve) => functions.set(`${id} ${fence} ${name}`, resolve));
     if (fails) throw Object.assign(new Error(`${name} failed`), { name: "Refused" });
-    return name;
+    return name + " ".repeat(job.result_bytes ?? 0);
   }
 
   function saw(name, outcome, results) {
@@ -46,7 +46,9 @@ export function interpret(pkg, send) {
     sleep: ({ name }, duration) => pkg.sleep(name, duration),
     signal: ({ name }, timeout) => pkg.waitSignal(name, { timeout }),
     receive: ({ name, message }, timeout) => pkg.receive(name, message, { timeout }),
-    call: ({ name, of }, timeout) => pkg.call(name, queue, { program: of[0] }, { ...child(name), timeout }),
+    call({ name, of: [program] }, timeout) {
+      return pkg.call(name, program.queue ?? queue, { program }, { ...child(name), group: program.group, timeout });
+    },
     call_all({ name, of }) {
       const children = of.map((program, index) => ({ queue, payload: { program }, ...child(`${name}.${index}`) }));
       return pkg.callAll(name, children);

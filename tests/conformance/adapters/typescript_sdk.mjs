@@ -18,8 +18,8 @@ const logger = { info() {}, warn: console.warn, error: console.error };
 let client, settings;
 
 function describe(error) {
-  const { reason = "", message, outcomeUnknown } = error.results?.find((each) => each instanceof Error) ?? error;
-  return { reason, message, unknown: outcomeUnknown ?? true };
+  const { reason = "", message, outcomeUnknown, code } = error.results?.find((each) => each instanceof Error) ?? error;
+  return { reason, message, unknown: outcomeUnknown ?? true, code };
 }
 
 async function handle(pkg, name) {
@@ -67,9 +67,15 @@ const commands = {
       send({ event: "completed", id: event.package.id });
     }
   },
-  async work({ queue, name, concurrency }) {
-    const worker = new Worker({ ...settings, name, concurrency, logger });
-    worker.handler(queue, (pkg) => handle(pkg, name));
+  work: ({ queue, ...options }) => commands.work_on({ handlers: [{ queue }], ...options }),
+  async work_on({ handlers, name, concurrency, exit_when_ended: exitWhenEnded }) {
+    const worker = new Worker({ ...settings, name, concurrency, exitWhenEnded, logger });
+    const handleOne = (pkg) => handle(pkg, name);
+    const handleAll = (packages) => Promise.all(packages.map(handleOne));
+    for (const { queue, kind, batch } of handlers) {
+      if (batch) worker.batchHandler(queue, { size: batch.size, wait: 1000 * batch.seconds }, handleAll);
+      else worker.handler(queue, { kind }, handleOne);
+    }
     await worker.run();
   },
   async work_batches({ queue, count }) {

@@ -42,7 +42,7 @@ func send(message object) {
 func seconds(value float64) time.Duration { return time.Duration(value * float64(time.Second)) }
 
 func main() {
-	send(object{"unsupported": []string{}})
+	send(object{"unsupported": []string{"connection_logs", "reloads_certificates", "slow_welcome", "status_codes", "step_refusals", "subscriptions"}})
 	input := json.NewDecoder(os.Stdin)
 	var settings struct {
 		Addr         string

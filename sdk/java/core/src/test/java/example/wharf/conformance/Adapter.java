@@ -28,6 +28,19 @@ public final class Adapter {
     /** A call with a shorter timeout could spend most of it loading classes. */
     private static final Duration SHORT_TIMEOUT = Duration.ofSeconds(10);
 
+    private static final List<String> UNSUPPORTED = List.of(
+            "connection_logs",
+            "end_of_work",
+            "first",
+            "flow_control",
+            "gather",
+            "race",
+            "reloads_certificates",
+            "slow_welcome",
+            "status_codes",
+            "step_refusals",
+            "subscriptions");
+
     private final WharfClient client;
 
     private Adapter(WharfClient client) {
@@ -35,7 +48,7 @@ public final class Adapter {
     }
 
     public static void main(String[] args) throws IOException {
-        System.out.println("{\"unsupported\": [\"first\", \"flow_control\", \"gather\", \"race\"]}");
+        send("unsupported", UNSUPPORTED);
         var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         JsonNode settings = JSON.readTree(input.readLine());
         Duration timeout = seconds(settings.get("timeout"));
