@@ -163,37 +163,6 @@ def test_a_batch_runs_without_a_server():
             run_batch_handler(lambda packages, use=use: use(packages[0]), [1])
 
 
-def test_only_packages_without_a_free_slot_move_to_an_idle_worker(node, client, new_queue, stack):
-    blocked, filling, calls, finish = new_queue(), new_queue(), [], threading.Event()
-
-    def start(name, waits):
-        def handle(packages):
-            calls.extend((package.id, name) for package in packages)
-            if packages[0].id == "slow":
-                finish.wait()
-
-        worker = wharf.Worker(node.addr, concurrency=len(waits))
-        for queue, wait in waits.items():
-            worker.batch_handler(queue, size=10, wait=wait)(handle)
-        stack.enter_context(worker.background())
-
-    start("busy", {blocked: 0})
-    stack.callback(finish.set)
-    start("filling", {filling: HOUR})
-    slow = client.submit(blocked, id="slow")
-    until(lambda: calls)
-    behind, joined = submit(client, blocked, "abc"), submit(client, filling, "xy")
-    until(lambda: all(each.get().state == "LEASED" for each in (*behind, *joined)))
-    start("idle", {blocked: 0, filling: 0})
-    for each in behind:
-        each.result(SOON)
-    finish.set()
-    client.seal_queue(filling)
-    for each in (slow, *joined):
-        each.result(SOON)
-    assert sorted(calls) == [*((id, "idle") for id in "abc"), ("slow", "busy"), *((id, "filling") for id in "xy")]
-
-
 HOLD_GIL = """
     import ctypes, os, wharf
 

@@ -9,6 +9,7 @@ import pytest
 import wharf
 from support import SOON, until
 from wharf import NewPackage, proto
+from wharf.testing import free_port
 
 
 def test_submit_and_get(client, queue):
@@ -42,6 +43,12 @@ def test_errors_are_typed(client, new_queue):
         client.submit(queue, labels={"a": ""})
     with pytest.raises(wharf.PackageNotFound):
         client.get(queue, "missing")
+
+
+def test_an_unreachable_cluster_has_its_own_error():
+    with wharf.Client(f"127.0.0.1:{free_port()}") as client, pytest.raises(wharf.Unreachable) as caught:
+        client.submit("jobs", timeout=2)
+    assert not caught.value.outcome_unknown
 
 
 def test_bad_arguments_are_rejected_locally(client, queue):

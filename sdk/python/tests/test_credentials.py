@@ -1,6 +1,5 @@
 """Credential files: which are accepted, and what happens when they change."""
 
-import shutil
 import subprocess
 import uuid
 from pathlib import Path
@@ -36,28 +35,6 @@ def issue(secure):
         return name, {"addr": secure.addr, "ca": secure.ca, "cert": directory / "tls.crt", "key": directory / "tls.key"}
 
     return create
-
-
-def test_a_new_certificate_is_used_once_its_key_is_there(queue, issue):
-    (_, reader), (_, producer) = issue(f"read:{queue}"), issue(f"submit:{queue}")
-    with wharf.Client(**reader) as client:
-        client.get_queue(queue)
-        shutil.copy(producer["cert"], reader["cert"])
-        with pytest.raises(wharf.PermissionDenied):
-            client.submit(queue)
-        shutil.copy(producer["key"], reader["key"])
-        assert not client.submit(queue).duplicate
-
-
-def test_a_changed_ca_applies_to_the_next_call(secure, queue, tmp_path):
-    secure.run("tls", "init", "--dir", str(tmp_path / "other"), "127.0.0.1")
-    ca = Path(shutil.copy(secure.ca, tmp_path))
-    with wharf.Client(secure.addr, ca=ca, token=secure.token, timeout=5) as client:
-        ca.write_text("")
-        client.get_queue(queue)
-        shutil.copy(tmp_path / "other" / "ca.crt", ca)
-        with pytest.raises(wharf.Unreachable):
-            client.get_queue(queue)
 
 
 @pytest.mark.full

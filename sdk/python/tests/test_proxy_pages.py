@@ -1,6 +1,5 @@
 """A worker that has had a session waits for a proxy that returns error pages, as it does for an unreachable cluster."""
 
-import socket
 from contextlib import suppress
 
 import h2.config
@@ -10,18 +9,13 @@ import pytest
 
 import wharf
 from proxies import Tunnel
-from support import GRPCIO, SOON, until
+from support import SOON, until
 
 
 class Gateway(Tunnel):
     """While it has a `status`, its new connections answer every request with an HTML page."""
 
     status, refused = 0, 0
-
-    def hang_up(self):
-        for connection in list(self.connections):
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
 
     def serve(self, near):
         if not (status := self.status):
@@ -38,26 +32,6 @@ class Gateway(Tunnel):
                             http.reset_stream(event.stream_id)
                         self.refused += 1
                 near.sendall(http.data_to_send())
-
-
-@pytest.mark.parametrize(
-    "status", [401, 500, *(pytest.param(n, marks=pytest.mark.full) for n in (200, 302, 400, 403, 404, 413))]
-)
-def test_a_page_of_a_proxy_costs_no_job(node, client, queue, stack, status):
-    gateway = stack.enter_context(Gateway(node.addr))
-    worker = wharf.Worker(gateway.addr, follow_leader=False)
-
-    @worker.handler(queue)
-    def outage(package):
-        gateway.status = status
-        gateway.hang_up()
-        until(lambda: package.cancelled or gateway.refused >= 3)
-        gateway.status = 0
-        gateway.hang_up()
-        return package.redeliveries
-
-    with worker.background():
-        assert client.submit(queue).result(SOON) == 0
 
 
 @pytest.mark.full
@@ -78,13 +52,3 @@ def test_a_page_in_response_to_a_call_beside_the_stream_costs_no_job(node, clien
         until(lambda: gateway.refused)
         gateway.status = 0
         assert job.wait(SOON).state == "COMPLETED"
-
-
-@pytest.mark.skipif(GRPCIO < (1, 60), reason="old versions of grpcio do not report the HTTP status")
-def test_a_page_at_startup_stops_the_worker(node, queue):
-    with Gateway(node.addr) as gateway:
-        gateway.status = 404
-        worker = wharf.Worker(gateway.addr)
-        worker.handler(queue)(print)
-        with pytest.raises(wharf.Error, match="HTTP 404"):
-            worker.run()

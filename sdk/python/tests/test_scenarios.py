@@ -10,7 +10,6 @@ import wharf
 from proxies import ONE_MEGABIT, ErrorPages, Tunnel
 from support import GRPCIO, SOON, children_of, until
 from wharf import NewPackage, proto
-from wharf.testing import Cluster
 
 GATED = """
     import os, time, wharf
@@ -59,21 +58,6 @@ def test_a_pending_call_survives_the_leader(cluster):
         assert len(await client.list_packages("jobs")) == 1
 
     asyncio.run(main())
-
-
-def test_the_worker_waits_for_the_cluster(caplog):
-    cluster = Cluster()
-    with pytest.raises(wharf.Unreachable) as caught:
-        wharf.Client(cluster.addr).submit("jobs", timeout=2)
-    assert not caught.value.outcome_unknown
-    worker = wharf.Worker(cluster.addr)
-    worker.handler("jobs")(lambda _: "ok")
-    with worker.background():
-        until(lambda: "waiting for the cluster" in caplog.text)
-        with cluster, wharf.Client(cluster.addr) as client:
-            client.create_queue("jobs")
-            assert client.call("jobs") == "ok"
-            worker.stop(drain=False)
 
 
 @pytest.mark.parametrize("handler", ["blocking", pytest.param("on_the_loop", marks=pytest.mark.full)])

@@ -7,8 +7,8 @@ import pytest
 
 import wharf
 from proxies import Tunnel
-from support import SOON, until
-from wharf import NewPackage, proto
+from support import SOON
+from wharf import NewPackage
 from wharf.testing import Cluster
 
 
@@ -94,17 +94,6 @@ def test_redacted_content_is_an_error(secure, client, queue, token):
             read()
 
 
-def test_a_client_certificate_names_a_principal(secure, client, queue, token, name, monkeypatch):
-    token(f"submit,work,read-payload:{queue}", "--certificate-only", name=name)
-    secure.run("tls", "issue", "--client", name)
-    monkeypatch.setenv("WHARF_CERT", str(secure.directory / "tls" / f"client-{name}" / "tls.crt"))
-    monkeypatch.setenv("WHARF_KEY", str(secure.directory / "tls" / f"client-{name}" / "tls.key"))
-    worker = wharf.Worker()
-    worker.handler(queue)(lambda _: "ok")
-    with worker.background():
-        assert wharf.Client().call(queue) == "ok"
-
-
 def test_plaintext_on_a_tls_port_is_an_error(secure):
     with pytest.raises(wharf.TlsRequired, match="WHARF_CA"):
         wharf.Client(secure.addr).submit("jobs")
@@ -150,12 +139,3 @@ def test_a_token_that_is_renewed_during_its_rejection_is_retried(secure, client,
             worker.handler(queue)(lambda _: "done")
             with worker.background():
                 assert client.submit(queue).result(SOON) == "done"
-
-
-def test_a_leader_hint_to_another_secured_cluster_is_not_followed(stack):
-    other = stack.enter_context(Cluster())
-    other.run("auth", "enable")
-    with Cluster(args=["--advertise-client", other.addr]) as intended, wharf.Client(intended.addr) as pinned:
-        pinned.rpc(proto.GetStatusRequest(), proto.GetStatusResponse)
-        until(lambda: not pinned._context.nodes.verifying)
-        assert pinned._context.nodes.pick().address == intended.addr

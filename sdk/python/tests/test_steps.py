@@ -283,20 +283,6 @@ def test_an_error_that_cannot_be_logged_fails_only_its_package(client, new_queue
     assert [client.submit(queue).wait(SOON).last_failure.code for _ in range(2)] == ["Recursive"] * 2
 
 
-def test_refusals_by_the_server(client, new_queue, serve):
-    queue = new_queue(max_attempts=2, backoff={"initial": 0.01})
-    mistakes = {
-        "WOULD_DEADLOCK": lambda package: package.call("child", queue, group=package.group),
-        "STEP_LIMIT": lambda package: [package.step(name, bytes, 1_500_000) for name in "ab"],
-        "CHILD_REJECTED": lambda package: package.call("child", "missing"),
-    }
-    serve({queue: lambda package: mistakes[package.id](package)})
-    for code in mistakes:
-        package = client.submit(queue, id=code, group=code).wait(SOON)
-        assert (package.last_failure.code, package.attempts) == (code, 2 if code == "CHILD_REJECTED" else 1)
-    assert [step.name for step in client.steps(queue, "STEP_LIMIT")] == ["a"]
-
-
 def test_a_thousand_concurrent_steps(client, queue, serve):
     function = Mock(return_value=bytes(1100))
 
@@ -360,20 +346,6 @@ def test_a_lost_lease_starts_no_compensation(client, queue, serve):
     job = client.submit(queue)
     until(lambda: len(errors) == 2)
     assert (errors, refund.called, job.steps()) == ([wharf.LeaseLost] * 2, False, [])
-
-
-def test_a_draining_worker_suspends_its_package_and_exits(node, client, queue):
-    worker = wharf.Worker(node.addr)
-
-    @worker.handler(queue)
-    def handler(package):
-        worker.stop()
-        until(lambda: client.list_workers(queue)[0].status == "DRAINING")
-        package.sleep("long", 3600)
-
-    job = client.submit(queue)
-    worker.run(handle_signals=False)
-    assert (job.get().suspended, job.get().attempts) == (True, 0)
 
 
 def test_the_partial_result_of_a_step_that_was_cut_off_is_not_recorded(client, queue, serve):

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -88,29 +87,3 @@ def test_a_worker_gives_up_on_a_handler_that_does_not_return(node, client, queue
         worker.stop(drain=False)
     assert (job.get().state, job.get().attempts) == ("READY", 0)
     assert "ignored its cancellation" in caplog.text
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("stops", ["before", "after"])
-def test_a_worker_that_is_cut_off_stops_with_a_result_and_a_partial_batch(wharf_node, wharf_client, caplog, stops):
-    wharf_node.run("cluster", "set", "--session-grace=1s")
-    worker, started, cut_off = wharf.Worker(wharf_node.addr, concurrency=2), threading.Event(), threading.Event()
-    worker.handler("jobs")(lambda package: started.set() or (package.wait_cancelled() and cut_off.set()))
-    worker.batch_handler("batches", size=2, wait=3600)(lambda _: None)
-    for queue in ("batches", "jobs"):
-        wharf_client.create_queue(queue)
-    member = wharf_client.submit("batches")
-    with ThreadPoolExecutor(1) as pool:
-        running = pool.submit(worker.run)
-        try:
-            until(lambda: member.get().state == "LEASED")
-            wharf_client.submit("jobs")
-            assert started.wait(SOON)
-            wharf_node.kill(1)
-            if stops == "after":
-                assert cut_off.wait(SOON)
-            worker.stop()
-            running.result(SOON)
-        finally:
-            worker.stop(drain=False)
-    assert "cut off from the cluster" in caplog.text

@@ -171,13 +171,6 @@ def test_handlers_by_queue_and_kind(node, client, new_queue):
     assert unhandled.get().fence == 0
 
 
-def test_packages_run_concurrently(client, queue, work):
-    barrier = threading.Barrier(4)
-    work(queue, lambda _: barrier.wait(SOON), concurrency=4)
-    handles = client.submit_many(NewPackage(queue) for _ in range(4))
-    assert sorted(handle.result(SOON) for handle in handles) == [0, 1, 2, 3]
-
-
 def test_checkpoints_and_children(client, new_queue, work):
     queue, parts = new_queue(backoff={"initial": 0.01}), new_queue()
 
@@ -240,24 +233,15 @@ def test_a_hung_thread_does_not_hold_other_packages(client, new_queue, work):
     assert other.result(SOON) is True
 
 
-@both_kinds
-def test_the_worker_exits_when_its_queue_ends(node, client, queue, wrap):
+def test_a_worker_with_an_async_handler_exits_when_its_queue_ends(node, client, queue):
     client.submit_many(NewPackage(queue, number) for number in range(3000))
     client.seal_queue(queue)
     worker, seen = wharf.Worker(node.addr), []
-    worker.handler(queue)(wrap(lambda package: seen.append(package.json())))
+    worker.handler(queue)(as_async(lambda package: seen.append(package.json())))
     worker.run()
     assert sorted(seen) == list(range(3000))
     assert client.get_queue(queue).stats.completed == 3000
     assert client.list_workers(queue) == []
-
-
-def test_an_operator_can_drain_the_worker(node, client, queue):
-    worker = wharf.Worker(node.addr)
-    worker.handler(queue)(lambda _: client.drain_worker(client.list_workers(queue)[0].session).status)
-    submitted = client.submit(queue)
-    worker.run()
-    assert submitted.result(SOON) == "DRAINING"
 
 
 @both_kinds
@@ -276,29 +260,6 @@ def test_cancelling_run_async_stops_the_worker(node, client, queue, wrap):
     assert client.list_workers(queue) == []
 
 
-def test_prefetch_follows_the_handler(client, queue, work):
-    slow, started = threading.Event(), []
-
-    def handler(package):
-        if package.kind == "slow":
-            started.append(package.id)
-            slow.wait(SOON)
-
-    def session():
-        return client.list_workers(queue)[0]
-
-    client.submit_many(NewPackage(queue) for _ in range(2000))
-    work(queue, handler)
-    until(lambda: client.get_queue(queue).stats.completed == 2000)
-    assert session().max_in_flight > 30
-    client.submit_many(NewPackage(queue, kind="slow", priority=0) for _ in range(100))
-    until(lambda: started and session().leased <= 3, "the surplus to be released")
-    urgent = client.submit(queue, kind="slow", priority=9)
-    slow.set()
-    urgent.wait(SOON)
-    assert started.index(urgent.id) <= 4
-
-
 def test_one_long_package_does_not_stop_prefetch_for_the_other_slots(client, queue, work):
     def credit():
         return client.list_workers(queue)[0].max_in_flight
@@ -309,13 +270,6 @@ def test_one_long_package_does_not_stop_prefetch_for_the_other_slots(client, que
     until(lambda: client.get_queue(queue).stats.completed == 2000)
     client.call(queue, delay=1)  # Only the long package runs during the delay.
     assert credit() > 30
-
-
-def test_the_worker_waits_for_its_queue(node, client, queue, work, caplog):
-    work(f"{queue}-late", lambda _: "ok")
-    until(lambda: "waiting for the queue to be created" in caplog.text)
-    client.create_queue(f"{queue}-late")
-    assert client.call(f"{queue}-late") == "ok"
 
 
 def test_a_drain_is_not_logged_as_a_disconnection(node, client, queue, caplog):

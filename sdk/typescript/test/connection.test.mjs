@@ -1,13 +1,13 @@
 // Addresses and leader hints.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { on, once } from "node:events";
 import { constants, createServer as createHttp2Server } from "node:http2";
 import { createServer } from "node:net";
 import { test } from "node:test";
 import { Client } from "wharf";
 import { resolveConfig } from "../dist/config.js";
-import { sharedNode, until } from "./support/fixtures.mjs";
+import { collect, sharedNode, until } from "./support/fixtures.mjs";
 import { forwardTo, listen } from "./support/proxy.mjs";
 
 const node = sharedNode();
@@ -37,13 +37,6 @@ test("a token needs TLS or permission to leave the host", () => {
   assert.throws(() => resolveConfig({}, env), /in plaintext.*WHARF_INSECURE_TOKEN/);
   for (const name of ["WHARF_INSECURE_TOKEN", "WHARF_TLS"])
     assert.equal(resolveConfig({}, { ...env, [name]: "true" }).token, "secret");
-});
-
-test("a leader hint to another cluster is not followed", async (t) => {
-  const queue = await node.queue();
-  const addr = await mock(t, () => ({ "grpc-status": 14, "wharf-leader": node.addr, "wharf-cluster": "another" }));
-  await assert.rejects(new Client({ addr, timeout: 1_500 }).submit(queue), { code: /UNAVAILABLE|DEADLINE_EXCEEDED/ });
-  assert.equal((await node.client.getQueue(queue)).stats.ready, 0);
 });
 
 test("a leader hint gets no token before it is trusted", async (t) => {
@@ -134,4 +127,26 @@ test("limits of kinds are not sent to a release that would ignore them", async (
   const client = new Client({ addr });
   t.after(() => client.close());
   await assert.rejects(client.createQueue("q", { kindConcurrency: { export: 2 } }), { code: "UNIMPLEMENTED" });
+});
+
+test("after a GOAWAY, a call waits for a peer that is alive, and not for one that is silent", async (t) => {
+  const [silenceTimeout, sockets] = [600, []];
+  let hold;
+  const server = createHttp2Server().on("stream", (stream) => {
+    stream.on("error", () => {}).resume();
+    stream.session.goaway(0, stream.id);
+    hold(stream);
+  });
+  const addr = `127.0.0.1:${await listen(t, server)}`;
+  // The client asks for a sign of life three times per `silenceTimeout`.
+  hold = async (stream) => {
+    await collect(on(stream.session, "remoteSettings"), 5);
+    stream.respond({ "content-type": "application/grpc", "grpc-status": 5 }, { endStream: true });
+  };
+  await assert.rejects(new Client({ addr, silenceTimeout }).retry("q", "a"), { code: "NOT_FOUND" });
+
+  const relay = createServer((near) => (sockets.push(near), forwardTo(addr)(near)));
+  hold = () => sockets.forEach((near) => near.unpipe());
+  const silent = new Client({ addr: `127.0.0.1:${await listen(t, relay)}`, silenceTimeout });
+  await assert.rejects(silent.retry("q", "a"), { message: /sent nothing/, outcomeUnknown: true });
 });

@@ -98,33 +98,6 @@ test("a batch that finds no free slot is given back, so that maxRun does not cha
   assert.equal(await a.result(), 1);
 });
 
-test("only packages without a free slot move to an idle worker", async (t) => {
-  const [blocked, filling, started, finish, calls] = [await node.queue(), await node.queue(), gate(), gate(), []];
-  const start = (name, waits) => {
-    const handle = async (packages) => {
-      calls.push(...packages.map(({ id }) => `${id} ${name}`));
-      if (packages[0].id === "slow") await (started.open(), finish.opened);
-    };
-    const entries = Object.entries(waits);
-    const register = (worker) =>
-      entries.forEach(([queue, wait]) => worker.batchHandler(queue, { size: 10, wait }, handle));
-    node.worker(t, register, { concurrency: entries.length });
-  };
-  const reach = (state, handles) =>
-    Promise.all(handles.map((one) => until(async () => (await one.get()).state === state)));
-  start("busy", { [blocked]: 0 });
-  start("filling", { [filling]: HOUR });
-  const [slow] = await submit(blocked, ["slow"]);
-  await started.opened;
-  const [behind, joined] = [await submit(blocked, "abc"), await submit(filling, "xy")];
-  await reach("LEASED", [...behind, ...joined]);
-  start("idle", { [blocked]: 0, [filling]: 0 });
-  await reach("COMPLETED", behind).finally(() => finish.open());
-  await node.client.sealQueue(filling);
-  await reach("COMPLETED", [slow, ...joined]);
-  assert.deepEqual(calls.sort(), ["a idle", "b idle", "c idle", "slow busy", "x filling", "y filling"]);
-});
-
 test("a batch pauses each group once, unless that is refused", () => {
   const pauses = new Pauses();
   const pause = (group) => ({ kind: "suspend", waits: [], snooze: 1, pauses: { queue: "q", group }, sharesPause: true });

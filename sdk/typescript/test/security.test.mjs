@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
-import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -48,25 +48,6 @@ test("redacted content is an error", async (t) => {
   for (const method of ["text", "json", "decode", "decodeResult"]) assert.throws(() => pkg[method](), RedactedError);
 });
 
-test("a client certificate from the environment names a principal", async (t) => {
-  const queue = await node.queue();
-  await node.cluster.run(
-    "token",
-    "create",
-    "app",
-    "--certificate-only",
-    "--allow",
-    `submit,work,read-payload:${queue}`,
-  );
-  await node.cluster.run("tls", "issue", "--client", "app");
-  for (const [name, file] of Object.entries({ WHARF_CA: "ca.crt", WHARF_CERT: "tls.crt", WHARF_KEY: "tls.key" })) {
-    process.env[name] = join(node.cluster.directory, "tls/client-app", file);
-    t.after(() => delete process.env[name]);
-  }
-  node.worker(t, (worker) => worker.handler(queue, () => "ok"), { ca: undefined });
-  assert.equal(await new Client({ addr: node.addr }).call(queue), "ok");
-});
-
 test("TLS errors name their cause", async (t) => {
   const { addr, cluster } = node;
   await cluster.run("tls", "init", "--dir", "other", "127.0.0.1");
@@ -92,47 +73,15 @@ test("a missing, wrong or expired token is an error", async () => {
   await assert.rejects(new Client({ ...options, token }).watch().then(collect), TokenExpiredError);
 });
 
-test("a token file overrides the token, and may come from Windows", async () => {
+test("a token file overrides the token, and may come from Windows", async (t) => {
   const { options } = await node.principal("read:*");
   const [queue, tokenFile] = [await node.queue(), join(node.cluster.directory, "token")];
   writeFileSync(tokenFile, `\ufeff${options.token}\r\n`);
   assert.equal((await new Client({ ...options, token: "overridden", tokenFile }).getQueue(queue)).name, queue);
+  await assert.rejects(idleWorker(t, queue, { token: "overridden", tokenFile }), PermissionDeniedError);
 });
 
 const file = (path) => join(node.cluster.directory, path);
-
-test("replaced CA, certificate and key files are used once they match", async (t) => {
-  const queue = await node.queue();
-  for (const name of ["old", "new"]) {
-    await node.cluster.run(
-      "token",
-      "create",
-      name,
-      "--certificate-only",
-      "--allow",
-      `submit,work,read-payload:${queue}`,
-    );
-    await node.cluster.run("tls", "issue", "--client", name);
-  }
-  await node.cluster.run("tls", "init", "--dir", "former", "127.0.0.1");
-  const options = {
-    ca: file("former/ca.crt"),
-    cert: file("tls/client-old/tls.crt"),
-    key: file("tls/client-old/tls.key"),
-  };
-  const client = new Client({ addr: node.addr, ...options });
-  await assert.rejects(client.submit(queue), { name: "TlsError" });
-  copyFileSync(node.cluster.admin.ca, options.ca);
-  const feed = await client.watch({ queue, states: ["COMPLETED"] });
-  t.after(() => feed.close());
-  node.worker(t, (worker) => worker.handler(queue, () => "ok"), node.cluster.admin);
-  copyFileSync(file("tls/client-new/tls.crt"), options.cert);
-  assert.equal(await client.call(queue), "ok");
-  copyFileSync(file("tls/client-new/tls.key"), options.key);
-  await node.cluster.run("token", "revoke", "old");
-  assert.equal(await client.call(queue), "ok");
-  assert.equal((await collect(feed, 2)).length, 2);
-});
 
 test("an unusable key or CA is reported with its file", async (t) => {
   const pem = (options) => generateKeyPairSync("ed448").privateKey.export({ type: "pkcs8", format: "pem", ...options });

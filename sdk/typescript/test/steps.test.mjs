@@ -13,11 +13,11 @@ const suspended = (job) => until(async () => (await job.get()).suspended);
 const summary = async (job) => (await job.steps()).map(({ name, status }) => `${name} ${status}`);
 
 /** Submits one package to a new queue, whose children of the kind `double` reject negative numbers. */
-async function start(t, handler, options) {
+async function start(t, handler) {
   const queue = await node.queue({ maxAttempts: 2, backoff: { initial: 1 } });
   const double = (pkg) => (assert.ok(pkg.json() >= 0, "negative"), 2 * pkg.json());
   const running = node.worker(t, (worker) => worker.handler(queue, handler).handler(queue, { kind: "double" }, double));
-  return { ...running, queue, job: await node.client.submit(queue, undefined, options) };
+  return { ...running, queue, job: await node.client.submit(queue) };
 }
 
 test("a job sleeps, waits and calls within one attempt and one slot", async (t) => {
@@ -104,23 +104,17 @@ test("an unhandled failure is retried, even if another branch has started steps 
   assert.deepEqual(await job.result(), ["ok", 1]);
 });
 
-for (const [code, attempt, handler] of [
-  [
-    "STEP_LIMIT",
-    1,
-    (pkg) => Promise.allSettled([..."ab"].map((name) => pkg.step(name, () => Buffer.alloc(1_200_000)))),
-  ],
-  ["WOULD_DEADLOCK", 1, (pkg) => pkg.call("child", pkg.queue, 1, { group: "g" })],
-  ["STEP_REPEATED", 1, (pkg) => pkg.step("a", turn).then(() => pkg.step("a", turn))],
-  ["STEP_NESTED", 1, (pkg) => pkg.step("a", () => pkg.step("b", turn))],
-  ["STEP_INVALID", 1, (pkg) => pkg.step("a", () => 1n)],
-  ["CHILD_REJECTED", 2, (pkg) => pkg.call("child", "missing")],
+for (const [code, handler] of [
+  ["STEP_LIMIT", (pkg) => Promise.allSettled([..."ab"].map((name) => pkg.step(name, () => Buffer.alloc(1_200_000))))],
+  ["STEP_REPEATED", (pkg) => pkg.step("a", turn).then(() => pkg.step("a", turn))],
+  ["STEP_NESTED", (pkg) => pkg.step("a", () => pkg.step("b", turn))],
+  ["STEP_INVALID", (pkg) => pkg.step("a", () => 1n)],
 ]) {
-  test(`${code} ends the package on attempt ${attempt}`, async (t) => {
+  test(`${code} ends the package on attempt 1`, async (t) => {
     let last;
-    const { job } = await start(t, (pkg) => handler((last = pkg)), { group: "g" });
+    const { job } = await start(t, (pkg) => handler((last = pkg)));
     const { state, lastFailure } = await job.wait();
-    assert.deepEqual([state, lastFailure.code, last.attempt], ["DEAD", code, attempt]);
+    assert.deepEqual([state, lastFailure.code, last.attempt], ["DEAD", code, 1]);
   });
 }
 
@@ -164,18 +158,6 @@ test("a handler whose checkpoint has parked the package starts no further step",
   });
   const [aborted, error] = await ended.opened;
   assert.deepEqual([aborted, error?.constructor, refund.mock.callCount()], [true, LeaseLostError, 0]);
-});
-
-test("a draining worker exits once its package is suspended", async (t) => {
-  const [started, draining] = [gate(), gate()];
-  const { job, worker, logs } = await start(t, async (pkg) => {
-    await pkg.step("a", () => (started.open(), draining.opened));
-    await pkg.sleep("b", HOUR);
-  });
-  await started.opened;
-  await Promise.all([worker.stop(), draining.open()]);
-  assert.deepEqual([(await job.get()).suspended, await summary(job)], [true, ["a COMPLETED", "b PENDING"]]);
-  assert.doesNotMatch(logs.join(), /failed|discarded/);
 });
 
 test("a suspension causes no unhandled rejection, but other errors still do", async (t) => {

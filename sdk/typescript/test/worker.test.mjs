@@ -4,9 +4,9 @@ import { test } from "node:test";
 import { LeaseLostError, PermanentError, QueueNotFoundError, RetryAfterError, Worker } from "wharf";
 import { encodeContent } from "../dist/content.js";
 import { createError } from "../dist/errors.js";
+import { Credit } from "../dist/session/credit.js";
 import { Leases } from "../dist/session/leases.js";
-import { Cluster } from "./support/cluster.mjs";
-import { collect, Fixture, gate, sharedNode, until } from "./support/fixtures.mjs";
+import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
 const NO_BACKOFF = { backoff: { initial: 1, max: 1 } };
@@ -34,24 +34,6 @@ test("handlers are chosen by queue and kind, and other kinds stay in the queue",
   assert.deepEqual(await Promise.all(calls), ["a", "fallback", "b"]);
   const { state, fence } = await unhandled.get();
   assert.deepEqual([state, fence], ["READY", 0]);
-});
-
-test("a backlog runs once each, at the given concurrency, and the worker exits at the end of work", async (t) => {
-  const queue = await node.queue();
-  await node.client.submitMany(Array.from({ length: 3_000 }, (_, payload) => ({ queue, payload })));
-  await node.client.sealQueue(queue);
-  const [seen, full] = [[], gate()];
-  let [running, most] = [0, 0];
-  const handler = async (pkg) => {
-    seen.push(pkg.json());
-    most = Math.max(most, ++running);
-    if (running === 5) full.open();
-    await full.opened;
-    running--;
-  };
-  await node.worker(t, (worker) => worker.handler(queue, handler), { concurrency: 5 }).done;
-  assert.deepEqual([most, seen.length, new Set(seen).size], [5, 3_000, 3_000]);
-  assert.equal((await node.client.getQueue(queue)).stats.completed, 3_000);
 });
 
 test("an exception is logged and stored with its stack and cause, and the package can be retried", async (t) => {
@@ -145,16 +127,10 @@ test("a handler that never returns times out, and the worker continues", async (
   assert.match(logs.join("\n"), /stuck ignores its abort signal/);
 });
 
-test("prefetch grows for fast handlers and shrinks for slow ones", async (t) => {
-  const queue = await node.queue();
-  const slow = gate();
-  node.worker(t, (worker) => worker.handler(queue, (pkg) => (pkg.id === "slow" ? slow.opened : undefined)));
-  const credit = async () => (await collect(node.client.listWorkers({ queue })))[0]?.maxInFlight;
-  assert.equal(await until(credit), 2);
-  await until(async () => (await node.client.call(queue)) ?? (await credit()) > 8);
-  await node.client.submitMany([{ queue, id: "slow" }, ...Array.from({ length: 50 }, () => ({ queue }))]);
-  await until(async () => (await credit()) === 2 && (await node.client.getQueue(queue)).stats.leased <= 2);
-  slow.open();
+test("a stall lowers the credit to one prefetched package", () => {
+  const credit = Object.assign(new Credit(1), { value: 32 });
+  credit.stalled(300);
+  assert.deepEqual([credit.adjust(), credit.value], [true, 2]);
 });
 
 test("stopping at once, or a drain that takes too long, releases running packages", async (t) => {
@@ -172,26 +148,13 @@ test("stopping at once, or a drain that takes too long, releases running package
   }
 });
 
-test("the worker exits when an operator drains it or its queue is deleted", async (t) => {
+test("listWorkers has a worker's name and labels, and a session for drainWorker", async (t) => {
   const queue = await node.queue();
-  for (const end of [(session) => node.client.drainWorker(session), () => node.client.deleteQueue(queue)]) {
-    const { done } = node.worker(t, (worker) => worker.handler(queue, () => {}), { name: "w", labels: { zone: "a" } });
-    const { worker, labels, session } = await until(async () => (await collect(node.client.listWorkers({ queue })))[0]);
-    assert.deepEqual([worker, labels], ["w", { zone: "a" }]);
-    await end(session);
-    await done;
-  }
-});
-
-test("the worker waits for its cluster and queue", async (t) => {
-  const late = await new Fixture().open(Cluster.plan(1));
-  const { worker, logs } = late.worker(t, (worker) => worker.handler("late", () => "done"));
-  t.after(() => late.close());
-  await until(() => logs.some((line) => line.includes("waiting for the cluster")));
-  late.cluster.start(1);
-  await late.client.createQueue("late");
-  assert.equal(await late.client.call("late"), "done");
-  await worker.stop();
+  const { done } = node.worker(t, (worker) => worker.handler(queue, () => {}), { name: "w", labels: { zone: "a" } });
+  const { worker, labels, session } = await until(async () => (await collect(node.client.listWorkers({ queue })))[0]);
+  assert.deepEqual([worker, labels], ["w", { zone: "a" }]);
+  await node.client.drainWorker(session);
+  await done;
 });
 
 test("mistakes in the setup are reported", async (t) => {

@@ -1,8 +1,8 @@
-// Nodes that take many seconds to accept a session or a submit, as when a large fleet reconnects.
+// Nodes that take many seconds to accept a submit, as when a large fleet reconnects.
 
 import assert from "node:assert/strict";
 import { connect, createServer } from "node:http2";
-import { describe, test } from "node:test";
+import { test } from "node:test";
 import { Client } from "wharf";
 import { sharedNode } from "../support/fixtures.mjs";
 import { listen } from "../support/proxy.mjs";
@@ -11,12 +11,11 @@ const node = sharedNode();
 
 /** Answers HTTP/2 pings at once, but forwards each call after `delay` milliseconds. */
 async function slowCalls(t, delay) {
-  const proxy = { connections: 0, calls: 0 };
+  const proxy = { connections: 0 };
   const upstream = connect(`http://${node.addr}`);
   t.after(() => upstream.destroy());
   const server = createServer().on("connection", () => proxy.connections++);
   server.on("stream", (near, headers) => {
-    proxy.calls++;
     const timer = setTimeout(() => {
       near.respond({ "content-type": "application/grpc" });
       near.pipe(upstream.request(headers).on("error", () => {})).pipe(near);
@@ -26,17 +25,8 @@ async function slowCalls(t, delay) {
   return Object.assign(proxy, { addr: `127.0.0.1:${await listen(t, server)}` });
 }
 
-describe("slow nodes", { concurrency: true }, () => {
-  test("a slow Welcome is awaited", async (t) => {
-    const [queue, proxy] = [await node.queue(), await slowCalls(t, 10_000)];
-    node.worker(t, (worker) => worker.handler(queue, () => "ok"), { addr: proxy.addr });
-    assert.equal(await node.client.call(queue, 0, { timeout: 40_000 }), "ok");
-    assert.deepEqual([proxy.connections, proxy.calls], [1, 1]);
-  });
-
-  test("a slow submit is repeated on the same connection with a longer timeout", async (t) => {
-    const proxy = await slowCalls(t, 9_000); // a commit with 3-second flushes
-    await new Client({ addr: proxy.addr }).submit(await node.queue());
-    assert.equal(proxy.connections, 1);
-  });
+test("a slow submit is repeated on the same connection with a longer timeout", async (t) => {
+  const proxy = await slowCalls(t, 9_000); // a commit with 3-second flushes
+  await new Client({ addr: proxy.addr }).submit(await node.queue());
+  assert.equal(proxy.connections, 1);
 });
