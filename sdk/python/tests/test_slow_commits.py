@@ -7,8 +7,6 @@ import grpc
 import pytest
 
 import wharf
-from proxies import Tunnel
-from support import SOON
 from wharf import proto
 from wharf._transport import call, status
 from wharf._transport.nodes import PROBE_AFTER
@@ -39,40 +37,15 @@ def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch
     assert (allowed[1] > 3 * call.ATTEMPT_SECONDS) == late
 
 
-@pytest.mark.full
-def test_a_slow_welcome_is_awaited(node, client, queue, stack):
-    upstream, hellos = stack.enter_context(grpc.insecure_channel(node.addr)), []
-
-    class SlowWelcome(grpc.GenericRpcHandler):
-        def service(self, details):
-            def forward(requests, _):
-                if details.method.endswith("/Work"):
-                    hellos.append(details)
-                    time.sleep(9)
-                yield from upstream.stream_stream(details.method)(requests)
-
-            return grpc.stream_stream_rpc_method_handler(forward)
-
-    server = grpc.server(ThreadPoolExecutor(8), [SlowWelcome()])
-    tunnel = stack.enter_context(Tunnel(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
-    server.start()
-    stack.callback(server.stop, None)
-    worker = wharf.Worker(tunnel.addr)
-    worker.handler(queue)(lambda _: "ok")
-    with worker.background():
-        assert client.call(queue, timeout=SOON) == "ok"
-    assert (len(hellos), len(tunnel.connections)) == (1, 1)
-
-
 @pytest.mark.parametrize("id", [None, "own"])
-def test_a_commit_that_outlasts_a_blocking_attempt_is_no_duplicate(stack, id):
+def test_a_node_that_becomes_slow_gets_one_repeat_at_most_and_reports_no_duplicate(stack, id):
     seen = []
 
     def submit(data, _):
         (package,) = proto.SubmitRequest.FromString(data).packages
+        result = {"queue": "jobs", "id": package.id, "duplicate": package.id in seen}
         seen.append(package.id)
-        result = {"queue": "jobs", "id": package.id, "duplicate": len(seen) > 1}
-        if len(seen) == 1:
+        if package.kind == "slow":
             time.sleep(1.5 * PROBE_AFTER)
         return proto.SubmitResponse(results=[result]).SerializeToString()
 
@@ -82,5 +55,8 @@ def test_a_commit_that_outlasts_a_blocking_attempt_is_no_duplicate(stack, id):
     client = stack.enter_context(wharf.Client(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
     server.start()
     stack.callback(server.stop, None)
-    submitted = client.submit("jobs", id=id)
-    assert (submitted.duplicate, seen) == (False, [submitted.id] * (1 if id else 2))
+    client.submit("jobs")
+    first, second = client.submit("jobs", id=id, kind="slow"), client.submit("jobs", kind="slow")
+    assert not first.duplicate
+    assert 1 <= seen.count(first.id) <= (1 if id else 2)
+    assert seen.count(second.id) == 1

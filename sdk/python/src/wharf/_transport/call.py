@@ -130,8 +130,9 @@ def invoke(
     `rejection` selects a status inside the response. Unless it is OK, it is handled as the status of the call.
 
     grpcio starts a thread for each call that does not block, which doubles its CPU time. With `may_block`, the first
-    attempt of a blocking client therefore blocks. Nothing can probe its node meanwhile, so that attempt ends when a
-    probe would start. Use it only if the caller cannot tell a repeated request from the first.
+    attempt of a blocking client therefore blocks, if the connection's latest call was answered at once. Nothing can
+    probe the node meanwhile, so that attempt ends when a probe would start. Use it only if the caller cannot tell a
+    repeated request from the first.
     """
     limit = context.timeout if timeout is None else seconds(timeout)
     if context.relay is not None:
@@ -186,6 +187,7 @@ def _retry(
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
             started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
+            blocks &= node.is_prompt
             if blocks:
                 allowed = min(allowed, PROBE_AFTER + upload_seconds)
                 call = nodes.block(node, method, data, allowed)
@@ -203,8 +205,10 @@ def _retry(
                     error = status.unresponsive(node.address)
                     break
         finally:
-            if not waits and not search.has_answered(call) and monotonic() - started >= search.STAGGER:
-                nodes.abandoned(node)
+            if not waits:
+                node.is_prompt = monotonic() - started < search.STAGGER
+                if not node.is_prompt and not search.has_answered(call):
+                    nodes.abandoned(node)
             call.cancel()
             node.long_calls.discard(signal)
         if error is not None:

@@ -170,7 +170,7 @@ class Nodes:
         if timeout is not None:
             timeout += wall_clock_lag()  # grpcio adds it to `time.time()`, and compares that with the system's clock.
         try:
-            call: Any = node.channel.unary_unary(method)
+            call = node.unary(method)
             return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))
         except ValueError:
             if self._closed:
@@ -181,7 +181,7 @@ class Nodes:
         """Like `start`, but returns the call once it has ended."""
         started = monotonic()
         try:
-            call: Any = node.channel.unary_unary(method)
+            call = node.unary(method)
             return call.with_call(request, timeout=timeout + wall_clock_lag(), metadata=self.metadata(node))[1]
         except grpc.RpcError as failed:
             return failed
