@@ -544,3 +544,20 @@ fn a_debounced_replacement_does_not_get_the_location_of_the_payload_that_it_repl
     run.machine.relocate(&found[0], StoredPayload::new(PayloadFile::new(1, 100), location));
     assert!(run.machine.package("jobs", "b").expect("it waits").body.expect("whole").stored().is_none());
 }
+
+#[test]
+fn the_payload_of_a_job_that_finishes_late_is_passed_on_again() {
+    let mut run = Run::new();
+    run.one(Op::RaiseVersion(RaiseVersion { version: version::CURRENT })).0.expect("raised");
+    let settings = Some(QueueSettings { history_details: Some(true), lease_ms: Some(600_000), ..Default::default() });
+    run.one(Op::CreateQueue(CreateQueue { name: "jobs".into(), settings })).0.expect("created");
+    run.one(hello("s", 2)).0.expect("opened");
+    let submitted = run.apply(vec![Op::Submit(Submit { packages: vec![package("a"), package("b")], atomic: false })]);
+    assert_eq!(submitted.details.payloads.len(), 2);
+    for ((id, fence), (seconds, expected)) in fences(&submitted.effects).into_iter().zip([(59, 0), (1, 1)]) {
+        run.pass(seconds);
+        let completions = vec![Completion { queue: "jobs".into(), id, fence, ..Default::default() }];
+        let details = run.apply(vec![Op::Complete(Complete { speaker: None, completions })]).details;
+        assert_eq!(details.payloads.iter().map(|one| one.body.payload()).collect::<Vec<_>>(), vec![b"p"; expected]);
+    }
+}

@@ -13,11 +13,13 @@ async fn a_job_is_found_by_its_payload_and_shows_each_attempt() {
     sh("wharf queue create mail --keep-finished-count 0 --backoff-initial 5m; wharf submit mail before --id early")
         .await
         .ok();
+    assert_eq!(sh("wharf history mail --id early --payload").await.ok(), "before", "it is still stored");
     let search = sh("wharf history mail --contains 4142").await;
-    assert!(search.err.contains("was not searched: 1") && search.err.contains("--history-details"), "{}", search.err);
+    assert!(search.err.contains("packages searched: 1") && search.err.contains("--history-details"), "{}", search.err);
+    assert!(sh("wharf history mail --state ready").await.ok().contains("early"));
 
     sh("wharf queue update mail --history-details
-        wharf submit mail 'customer 4142' --id a --kind welcome --label team=x
+        wharf submit mail 'customer 4142' --id a --kind welcome --label team=x --group g
         wharf submit mail 'customer 7' --id b --kind welcome")
     .await
     .ok();
@@ -39,6 +41,7 @@ async fn a_job_is_found_by_its_payload_and_shows_each_attempt() {
         found.ok().lines().map(id).collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>()
     };
     assert_eq!(ids("--contains 4142 --since 3d").await, ["a"]);
+    assert!(sh("wharf history mail --contains 4142").await.err.contains("was not searched: 1"));
     assert_eq!(ids("--kind welcome --state completed").await, ["a", "b"]);
     assert_eq!(ids("--label team=x").await, ["a"]);
     assert_eq!(ids("--state dead").await, [""; 0]);
@@ -46,7 +49,13 @@ async fn a_job_is_found_by_its_payload_and_shows_each_attempt() {
     assert_eq!(runs.iter().map(|run| run["state"].as_str().unwrap()).collect::<Vec<_>>(), ["SCHEDULED", "COMPLETED"]);
     assert_eq!(runs[1]["log"], "to customer 4142 \u{1b}[2J\n");
     assert!(runs[1]["run_duration"].is_string());
-    assert_eq!(sh("wharf history mail --id a --payload").await.ok(), "customer 4142");
+    let payload = sh("wharf history mail --id a --payload").await;
+    assert_eq!(payload.ok(), "customer 4142");
+    assert!(
+        payload.err.contains("wharf submit mail --kind welcome --group g --label 'team=x' --file FILE"),
+        "{}",
+        payload.err
+    );
     fails(sh("wharf history mail --id early --payload").await, 4, "not recorded");
     fails(sh("wharf logs mail nothing").await, 4, "has no job mail/nothing");
 

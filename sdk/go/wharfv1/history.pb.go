@@ -100,9 +100,7 @@ type SearchHistoryRequest struct {
 	PageSize uint32 `protobuf:"varint,5,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// `next_page_token` of the previous response, or empty for the first page. The conditions must not change between pages.
 	PageToken string `protobuf:"bytes,6,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// The recorded payload contains this text, byte for byte. At most 1,024 bytes.
-	//
-	// Unless `until` is set, this also searches the queue's unfinished packages. They come first, without `finish_time`.
+	// The payload contains this text, byte for byte. At most 1,024 bytes.
 	Contains string `protobuf:"bytes,7,opt,name=contains,proto3" json:"contains,omitempty"`
 	// Job type.
 	Kind string `protobuf:"bytes,8,opt,name=kind,proto3" json:"kind,omitempty"`
@@ -473,7 +471,7 @@ func (x *JobRun) GetLogOmission() Omission {
 // What history has of one job in one queue, including its runs after a retry or a redrive.
 type JobHistory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its latest state, with the latest payload that was recorded.
+	// Its latest state, with its latest payload if that is recorded or still stored.
 	Package *Package `protobuf:"bytes,1,opt,name=package,proto3" json:"package,omitempty"`
 	// Why `package` has no payload.
 	PayloadOmission Omission `protobuf:"varint,2,opt,name=payload_omission,json=payloadOmission,proto3,enum=wharf.v1.Omission" json:"payload_omission,omitempty"`

@@ -37,6 +37,9 @@ type HistoryServiceClient interface {
 	// Returns the finished packages that match all conditions, newest first. Requires `read`, and with `contains` also
 	// `read-payload`.
 	//
+	// With `contains` or an unfinished state, and without `until`, it also searches the queue's unfinished packages. They come
+	// first, without `finish_time`.
+	//
 	// A call examines at most 50,000 packages, so a page can be short or empty although `next_page_token` is set.
 	SearchHistory(ctx context.Context, in *SearchHistoryRequest, opts ...grpc.CallOption) (*SearchHistoryResponse, error)
 	// Returns the payload and the runs of the jobs that have had an id, whether they have finished or not. Requires `read` and
@@ -83,6 +86,9 @@ func (c *historyServiceClient) GetJobHistory(ctx context.Context, in *GetJobHist
 type HistoryServiceServer interface {
 	// Returns the finished packages that match all conditions, newest first. Requires `read`, and with `contains` also
 	// `read-payload`.
+	//
+	// With `contains` or an unfinished state, and without `until`, it also searches the queue's unfinished packages. They come
+	// first, without `finish_time`.
 	//
 	// A call examines at most 50,000 packages, so a page can be short or empty although `next_page_token` is set.
 	SearchHistory(context.Context, *SearchHistoryRequest) (*SearchHistoryResponse, error)

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use wharf_client::{Client, Error, HistoryMatches, HistoryPage, HistoryQuery, HistorySearch, JobHistoryQuery};
+use wharf_client::{Client, Error, HistoryMatches, HistoryPage, HistoryQuery, HistorySearch, JobHistoryQuery, Package};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, AnyState, Output, Target};
@@ -21,7 +21,7 @@ Examples:
   wharf history jobs --since 1h
   wharf history mail --contains 4142 --since 3d
   wharf history jobs --id 0190a…                one package, with its attempts
-  wharf history mail --id welcome-7 --payload | wharf submit mail --file -
+  wharf history mail --id welcome-7 --payload >job.json
   wharf history jobs --since 2030-01-31T08:00:00Z --limit 0 -o jsonl
   wharf history jobs --at 10.0.0.2:7411         the history of that node")]
 pub struct ShowHistory {
@@ -31,7 +31,7 @@ pub struct ShowHistory {
     /// Only the package with this id.
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
-    /// Only packages whose payload contains this text, including unfinished ones. Needs `history_details` and `read-payload`.
+    /// Only packages whose payload contains this text, including unfinished ones. Needs `read-payload`.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     contains: Option<String>,
     /// Only packages of this kind.
@@ -101,7 +101,7 @@ impl ShowHistory {
                 break;
             }
         }
-        let entries: Vec<_> = std::mem::take(&mut found.entries).into_iter().map(rows::Ended::from).collect();
+        let entries: Vec<_> = found.entries.iter().cloned().map(rows::Ended::from).collect();
         output::list(self.output.output, &entries)?;
         if self.output.output == Format::Table && !self.id.is_empty() {
             for entry in &entries {
@@ -155,7 +155,11 @@ impl ShowHistory {
                 found.without_payload
             ));
         }
-        found.gaps.iter().for_each(history::note_gap);
+        if found.entries.is_empty() && found.examined == 0 {
+            output::note("a node deletes its oldest records after `history.keep`, or sooner at `history.max_size`");
+        }
+        let seconds = |time: Option<prost_types::Timestamp>| time.map(|time| time.seconds);
+        found.gaps.iter().filter(|gap| seconds(gap.time) >= seconds(self.since)).for_each(history::note_gap);
     }
 
     async fn print_payload(&self, client: &Client) -> anyhow::Result<Exit> {
@@ -171,7 +175,9 @@ impl ShowHistory {
                         let time = history::submitted(job);
                         output::note(format_args!("this job was submitted at {time}; --until selects an earlier one"));
                     }
-                    output::raw(job.package.as_ref().map_or(&[], |package| &package.payload))?;
+                    let package = job.package.clone().unwrap_or_default();
+                    output::note(format_args!("to submit it again from a file: {}", submit_command(&package)));
+                    output::raw(&package.payload)?;
                     return Ok(Exit::Ok);
                 }
             },
@@ -179,4 +185,19 @@ impl ShowHistory {
         history::note_settings(client, queue, true).await;
         Err(Failure::new(Exit::NotFound, missing).into())
     }
+}
+
+/// A payload alone is not the whole job.
+fn submit_command(package: &Package) -> String {
+    let options = [
+        ("--kind", &package.kind),
+        ("--content-type", &package.content_type),
+        ("--group", &package.group_key),
+        ("--unique-key", &package.unique_key),
+    ];
+    let options = options.into_iter().filter(|(_, value)| !value.is_empty()).map(|(flag, value)| (flag, value.clone()));
+    let labels = package.labels.iter().filter(|(key, _)| !key.starts_with("wharf."));
+    let options = options.chain(labels.map(|(key, value)| ("--label", format!("{key}={value}"))));
+    let options: String = options.map(|(flag, value)| format!(" {flag} {}", output::quoted(&value))).collect();
+    format!("wharf submit {}{options} --file FILE", output::quoted(&package.queue))
 }

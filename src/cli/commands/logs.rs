@@ -75,6 +75,7 @@ impl Run {
         }
         let log = self.log.as_deref().unwrap_or_default();
         match history::reason(self.omission) {
+            Some(_) if self.attempt.was_returned() => {}
             Some(reason) => output::line(format_args!("(the log was {reason})"))?,
             None if log.is_empty() => output::line("(no lines)")?,
             None => print("", log)?,
@@ -130,7 +131,13 @@ fn print_job(job: &JobHistory) -> std::io::Result<()> {
     let (submitted, state) = (history::submitted(job), rows::state(package.state()));
     output::line(format_args!("{}/{}{kind}, submitted at {submitted}: {state}", package.queue, package.id))?;
     if job.runs.is_empty() {
-        output::line("(no attempt has been recorded)")?;
+        let has_run = package.fence != 0 && (package.state() != State::Leased || package.attempts > 0);
+        let why = if has_run {
+            "its attempts were not recorded, or their records have expired"
+        } else {
+            "no attempt has ended"
+        };
+        output::line(format_args!("({why})"))?;
     }
     job.runs.iter().zip(1..).try_for_each(|(run, number)| Run::of(job, run).print(number))
 }

@@ -21,7 +21,9 @@ pub fn reason(omission: Omission) -> Option<&'static str> {
         Omission::NotRecorded => {
             "not recorded: the queue did not have `history_details` then, or the record has expired"
         }
-        Omission::NotCaptured => "not captured: the worker reported no outcome, or does not capture logs",
+        Omission::NotCaptured => {
+            "not captured: the lease ended without an outcome, or the worker does not capture logs"
+        }
         Omission::TooLarge => "too large: only payloads of up to 64 KiB are recorded",
         Omission::InGap => "in a gap of this node's history; another node may have it (see --at)",
     })
@@ -36,7 +38,7 @@ pub fn note_gap(gap: &HistoryGap) {
     let time = gap.time.and_then(output::time).unwrap_or_default();
     let HistoryGap { from_revision, to_revision, .. } = gap;
     output::note(format_args!(
-        "history is missing for revisions {from_revision} to {to_revision} (detected at {time})"
+        "history is missing for revisions {from_revision} to {to_revision} (detected at {time}); another node may have them, see --at"
     ));
 }
 

@@ -3,10 +3,16 @@
 //! A command passes on its worker's report once it has verified the lease. The report is kept only if the same command then ends
 //! that lease, so a rejected or repeated outcome adds nothing, and a log never reaches another run.
 
+use wharf_base::types::State as Phase;
+
 use crate::machine::Machine;
+use crate::model::body::PackageBody;
 use crate::model::command::RunReport;
 use crate::model::details::Log;
+use crate::model::package::Package;
 use crate::model::{Slot, version};
+
+const RENEW_AFTER_MS: u64 = 60_000;
 
 impl Machine {
     /// `slot` must be leased.
@@ -25,13 +31,23 @@ impl Machine {
         self.note_run(slot, report.map_or(0, |report| report.duration_micros), report);
     }
 
+    /// The payload to record again as a package finishes its run, if any. History deletes its oldest rows first, so a job that has
+    /// waited for long would otherwise lose its payload before the record of its end.
+    #[inline(always)]
+    pub(super) fn payload_to_renew(&self, package: &Package) -> Option<PackageBody> {
+        let is_renewed = self.state.queues.at(package.queue).settings.history_details
+            && package.phase == Phase::Leased
+            && self.state.wall.since(package.body.create()) >= RENEW_AFTER_MS;
+        is_renewed.then(|| package.body.clone())
+    }
+
     /// Call it after the change that goes with the new payload.
     pub(crate) fn note_new_payload(&mut self, slot: Slot) {
         let Some(package) = self.state.packages.get(slot).filter(|package| !package.phase.is_finished()) else {
             return;
         };
         if self.state.queues.at(package.queue).settings.history_details {
-            self.pending.details.add_payload(package, self.state.wall);
+            self.pending.details.add_payload(package, &package.body, self.state.wall);
         }
     }
 }

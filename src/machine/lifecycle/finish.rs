@@ -59,6 +59,7 @@ impl Machine {
         let (queue, replies) = (package.queue, !package.phase.is_finished() && package.body.reply_to().is_some());
         let is_related = package.body.relations().is_some() || !self.index.dependents.is_empty();
         let is_related = is_related && !package.phase.is_finished();
+        let renewed = self.payload_to_renew(package);
         let worker = self.state.sessions.get(package.session).map(|session| &session.worker);
         let extra = match package.own_extra() {
             None => shared_extra(&mut self.pending.shared_extra, wall, worker),
@@ -88,6 +89,9 @@ impl Machine {
                 package.finish_run(version);
             }
         });
+        if let Some(body) = renewed {
+            self.pending.details.add_payload(self.state.packages.at(slot), &body, wall);
+        }
         let counts = self.state.queues.at_mut(queue);
         match phase {
             Phase::Completed => counts.completed += 1,

@@ -269,7 +269,7 @@ impl Machine {
         self.index.add(slot, &package, id_hash);
         self.pending.changes.record((&package, &target.settings, now), None, None, None, false);
         if target.settings.history_details {
-            self.pending.details.add_payload(&package, now.wall);
+            self.pending.details.add_payload(&package, &package.body, now.wall);
         }
         self.state.packages.insert(package);
         target.submitted += 1;

@@ -25,7 +25,7 @@ pub struct Details {
     bytes: usize,
 }
 
-/// The payload with which a package entered its queue, or one that has replaced it.
+/// The payload with which a package entered its queue, one that has replaced it, or the one with which it finished much later.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Payload {
@@ -74,9 +74,9 @@ impl Details {
     }
 
     #[cold]
-    pub(crate) fn add_payload(&mut self, package: &Package, time: Wall) {
-        let is_too_large = package.body.payload_len() > limits::HISTORY_PAYLOAD_BYTES;
-        let body = if is_too_large { package.body.without_payload() } else { package.body.clone() };
+    pub(crate) fn add_payload(&mut self, package: &Package, body: &PackageBody, time: Wall) {
+        let is_too_large = body.payload_len() > limits::HISTORY_PAYLOAD_BYTES;
+        let body = if is_too_large { body.without_payload() } else { body.clone() };
         self.bytes += size_of::<Payload>() + body.bytes();
         let (revision, create_revision) = (package.revision(), package.create_revision);
         self.payloads.push(Payload { revision, create_revision, time, body, is_too_large });

@@ -225,6 +225,8 @@ fn detail_bytes(row: &Row) -> usize {
 fn finished(change: Change<'_>) -> Finished {
     let profile = change.profile;
     let carried = change.carried.cloned().unwrap_or_default();
+    let [group_key, unique_key, _] =
+        profile.relations().map_or([""; 3], |relations| relations.keys()).map(str::to_owned);
     let kept = carried.result.len() <= limits::HISTORY_RESULT_BYTES;
     Finished {
         queue: change.queue().as_str().to_owned(),
@@ -232,6 +234,8 @@ fn finished(change: Change<'_>) -> Finished {
         kind: profile.kind().to_string(),
         content_type: profile.content_type().to_string(),
         labels: profile.labels().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+        group_key,
+        unique_key,
         priority: change.priority,
         max_attempts: change.max_attempts,
         attempts: change.attempts,

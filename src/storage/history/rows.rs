@@ -22,6 +22,9 @@ use wharf_base::types::Wall;
 use super::details::{Log, Omission, Payload};
 use super::{Cursor, Error};
 
+/// Keeps the index entry of a payload apart from that of a package that finished at the same revision.
+const PAYLOAD_BIT: u64 = 1 << 63;
+
 /// A package as it was when it finished.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,6 +37,10 @@ pub struct Finished {
     pub content_type: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group_key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub unique_key: String,
     pub priority: u32,
     pub max_attempts: u32,
     pub attempts: u32,
@@ -142,7 +149,7 @@ impl Row {
         match self {
             Row::Finished(row) => vec![Key::by_time(row), Key::by_age(row.finish_ms, row.revision)],
             Row::Attempt(row) => vec![Key::by_age(row.end_ms, row.fence)],
-            Row::Payload(row) => vec![Key::by_age(row.time_ms, row.revision)],
+            Row::Payload(row) => vec![Key::by_age(row.time_ms, row.revision | PAYLOAD_BIT)],
             Row::Log(_) => Vec::new(),
             Row::Gap(gap) => vec![Key::by_age(gap.time_ms, gap.from)],
         }
@@ -218,22 +225,16 @@ impl Key {
         (row.first() == Some(&b'a')).then(|| Some(Self::log(Self::queue(row), *row.last_chunk()?)))?
     }
 
-    fn queue(row: &[u8]) -> &[u8] {
-        row.get(1..).unwrap_or_default().split(|byte| *byte == 0).next().unwrap_or_default()
+    /// A row's queue. It is empty for a gap.
+    pub fn queue(row: &[u8]) -> &[u8] {
+        let name = row.split_first().filter(|(kind, _)| **kind != b'x').map_or(&[][..], |(_, rest)| rest);
+        name.split(|byte| *byte == 0).next().unwrap_or_default()
     }
 
     /// Parses the `create_revision` in the key of a finished package.
     pub fn create_revision_of(row: &[u8]) -> Option<u64> {
         let (rest, _fence) = row.split_last_chunk::<8>()?;
         Some(u64::from_be_bytes(*rest.last_chunk()?))
-    }
-
-    /// The namespace of a row's queue. It is empty for the default namespace, and for a gap.
-    pub fn namespace(key: &[u8]) -> &[u8] {
-        match key.iter().position(|byte| matches!(byte, 0 | b'/')) {
-            Some(end) if key[0] != b'x' && key[end] == b'/' => key.get(1..end).unwrap_or_default(),
-            _ => &[],
-        }
     }
 
     pub fn is_finished(key: &[u8]) -> bool {

@@ -122,19 +122,7 @@ impl History {
         failure.map_or(Ok(keys), Err)
     }
 
-    /// For each `create_revision`, whether the package's latest payload contains the text. None: the payload is missing.
-    /// This is one step, so the result can be shorter than `created`.
-    pub fn compare_payloads(&self, queue: &str, created: &[u64], text: &[u8]) -> Result<Vec<Option<bool>>, Error> {
-        let (finder, mut read, mut results) = (Finder::new(text), 0, Vec::new());
-        for created in created.iter().take(STEP_ROWS) {
-            results.push(self.compare(queue, *created, u64::MAX, &finder, &mut read)?);
-            if read > STEP_BYTES {
-                break;
-            }
-        }
-        Ok(results)
-    }
-
+    /// Whether the payload that a package had at a revision contains the text. None: the payload is missing.
     fn compare(
         &self,
         queue: &str,

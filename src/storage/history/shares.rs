@@ -1,5 +1,6 @@
-//! Chooses the rows to delete when the history is too large: the oldest of the namespace that has the most bytes. So one team's
-//! traffic cannot evict all of another's history.
+//! Chooses the rows to delete when the history is too large. They come from the namespace that has the most bytes, so that one
+//! team's traffic cannot evict all of another's history. Within it, they are the oldest of the queues that have at least the average,
+//! so that a busy queue does not evict the few failures of a quiet one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +19,14 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 #[derive(Default)]
 struct Share {
     bytes: u64,
-    /// Where the last search for its oldest rows found the first one.
+    /// It has no row before this position in the index by age, unless the clock went back.
     start: Option<Vec<u8>>,
 }
 
-/// The bytes of each namespace's rows and their index entries.
+/// The bytes of each queue's rows and their index entries.
 #[derive(Default)]
 pub struct Shares {
-    by_namespace: BTreeMap<Vec<u8>, Share>,
+    by_queue: BTreeMap<Vec<u8>, Share>,
     unsaved: BTreeSet<Vec<u8>>,
 }
 
@@ -42,7 +43,7 @@ impl Shares {
         let mut shares = Self::default();
         kv.scan(&Bounds::counters(COUNTER), false, &mut |key, value| {
             let bytes = value.try_into().map_or(0, u64::from_be_bytes);
-            shares.by_namespace.insert(key[Key::meta(COUNTER).len()..].to_vec(), Share { bytes, start: None });
+            shares.by_queue.insert(key[Key::meta(COUNTER).len()..].to_vec(), Share { bytes, start: None });
             true
         })?;
         Ok(shares)
@@ -50,33 +51,33 @@ impl Shares {
 
     /// Adds the changed shares to a batch.
     pub fn save(&mut self, writes: &mut Writes) {
-        for namespace in std::mem::take(&mut self.unsaved) {
-            let bytes = self.by_namespace.get(&namespace).map_or(0, |share| share.bytes);
+        for queue in std::mem::take(&mut self.unsaved) {
+            let bytes = self.by_queue.get(&queue).map_or(0, |share| share.bytes);
             if bytes == 0 {
-                self.by_namespace.remove(&namespace);
+                self.by_queue.remove(&queue);
             }
-            let key = Key::meta([COUNTER.as_bytes(), &namespace].concat());
+            let key = Key::meta([COUNTER.as_bytes(), &queue].concat());
             writes.insert(key, (bytes > 0).then(|| bytes.to_be_bytes().to_vec()));
         }
     }
 
     /// Records that the row with this key has changed the store's size.
     pub fn count(&mut self, key: &[u8], bytes: i64) {
-        let namespace = Key::namespace(key);
-        let share = self.by_namespace.entry(namespace.to_vec()).or_default();
+        let queue = Key::queue(key);
+        let share = self.by_queue.entry(queue.to_vec()).or_default();
         share.bytes = share.bytes.saturating_add_signed(bytes);
-        if !self.unsaved.contains(namespace) {
-            self.unsaved.insert(namespace.to_vec());
+        if !self.unsaved.contains(queue) {
+            self.unsaved.insert(queue.to_vec());
         }
     }
 
     pub fn total(&self) -> u64 {
-        self.by_namespace.values().map(|share| share.bytes).sum()
+        self.by_queue.values().map(|share| share.bytes).sum()
     }
 
     /// Counts all rows again. That is needed after an earlier release has written to the store.
     pub fn recount(&mut self, kv: &dyn Kv) -> Result<(), Error> {
-        self.unsaved.extend(std::mem::take(&mut self.by_namespace).into_keys());
+        self.unsaved.extend(std::mem::take(&mut self.by_queue).into_keys());
         kv.scan(&Bounds::everything(), false, &mut |key, value| {
             let bytes = (key.len() + value.len()) as i64;
             match key.first() {
@@ -89,23 +90,32 @@ impl Shares {
     }
 
     pub fn excess(&mut self, kv: &dyn Kv) -> Result<Excess, Error> {
-        let total = self.total();
-        let Some((namespace, share)) = self.by_namespace.iter_mut().max_by_key(|(_, share)| share.bytes) else {
-            return Ok(Excess::default());
-        };
+        let (total, mut namespaces) = (self.total(), BTreeMap::<_, BTreeMap<_, _>>::new());
+        for (queue, share) in &mut self.by_queue {
+            let namespace = &queue[..queue.iter().position(|byte| *byte == b'/').unwrap_or(0)];
+            namespaces.entry(namespace).or_default().insert(&queue[..], share);
+        }
+        let sized =
+            namespaces.into_values().map(|queues| (queues.values().map(|share| share.bytes).sum::<u64>(), queues));
+        let Some((bytes, mut queues)) = sized.max_by_key(|(bytes, _)| *bytes) else { return Ok(Excess::default()) };
+        let average = bytes / queues.len() as u64;
+        queues.retain(|_, share| share.bytes >= average);
+
         let mut entries = Vec::new();
-        // A clock that went back can put rows before `start`.
-        for from in share.start.take().into_iter().chain([Bounds::by_age().from]) {
+        let start = queues.values().map(|share| &share.start).min().cloned().flatten();
+        for from in start.into_iter().chain([Bounds::by_age().from]) {
             kv.scan(&Bounds { from, ..Bounds::by_age() }, false, &mut |index, key| {
-                entries.extend((Key::namespace(key) == namespace).then(|| (index.to_vec(), key.to_vec())));
+                entries.extend(queues.contains_key(Key::queue(key)).then(|| (index.to_vec(), key.to_vec())));
                 entries.len() < limits::HISTORY_TRIM_ROWS
             })?;
             if !entries.is_empty() {
                 break;
             }
         }
-        share.start = entries.first().map(|(index, _)| index.clone());
-        // It keeps half of its bytes, or as many as the others have.
-        Ok(Excess { entries, bytes: share.bytes - (share.bytes / 2).min(total - share.bytes) })
+        for share in queues.values_mut() {
+            share.start = entries.first().map(|(index, _)| index.clone());
+        }
+        // The namespace keeps half of its bytes, or as many as the others have.
+        Ok(Excess { entries, bytes: bytes - (bytes / 2).min(total - bytes) })
     }
 }

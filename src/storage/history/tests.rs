@@ -386,9 +386,9 @@ fn payloads_and_logs_expire_with_their_rows() {
 }
 
 #[test]
-fn namespaces_share_the_history_by_bytes_also_in_a_store_without_stored_shares() {
+fn namespaces_and_their_queues_share_the_history_by_bytes_also_in_a_store_without_stored_shares() {
     let keep = Retention { bytes: 200_000, ..KEEP };
-    for (mut history, _dir) in both(keep) {
+    for ((mut history, _dir), large) in both(keep).into_iter().zip(["large/q", "many/large"]) {
         for revision in (1..150).step_by(3) {
             history.write(&detailed("many/q", revision, Ok("small")), revision + 2).unwrap();
         }
@@ -396,7 +396,7 @@ fn namespaces_share_the_history_by_bytes_also_in_a_store_without_stored_shares()
         assert_eq!(Shares::load(&*history.kv).unwrap().total(), counted);
         history.shares = Shares::default();
         for revision in (200..260).step_by(3) {
-            history.write(&detailed("large/q", revision, Ok(&"x".repeat(50_000))), revision + 2).unwrap();
+            history.write(&detailed(large, revision, Ok(&"x".repeat(50_000))), revision + 2).unwrap();
             while history.trim(Wall(0)).unwrap() {}
             assert!(history.sums().bytes <= keep.bytes);
         }

@@ -75,7 +75,10 @@ impl From<client::Attempt> for Attempt {
 impl Attempt {
     /// One line with its start, worker, duration and outcome.
     pub fn heading(&self) -> String {
-        let began = self.begin_time.as_deref().unwrap_or("an unknown time");
+        let when = match (&self.begin_time, &self.end_time) {
+            (Some(time), _) => format!("leased at {time}"),
+            (None, time) => format!("ended at {}", time.as_deref().unwrap_or_default()),
+        };
         let took = self.took.map(|took| format!(", ran {}", run_time(took))).unwrap_or_default();
         let outcome = match self.cause {
             Some(cause) if self.charged && self.message.is_empty() => cause.to_owned(),
@@ -84,7 +87,18 @@ impl Attempt {
             Some(cause) => format!("{cause}, not counted as an attempt"),
             None => self.state.to_owned(),
         };
-        format!("worker {}, leased at {began}{took}: {outcome}", self.worker)
+        format!("worker {}, {when}{took}: {outcome}", self.worker())
+    }
+
+    /// Whether the worker gave the package back without a report, as it does with those that it has only prefetched.
+    pub fn was_returned(&self) -> bool {
+        self.took.is_none()
+            && self.cause.is_some_and(|name| [Cause::Released, Cause::Drained].map(cause).contains(&name))
+    }
+
+    /// A worker need not have a name.
+    fn worker(&self) -> &str {
+        if self.worker.is_empty() { &self.session } else { &self.worker }
     }
 
     /// Its failure's message, if [`Self::heading`] has only a part of it.
@@ -101,7 +115,7 @@ fn run_time(took: Duration) -> String {
 }
 
 impl Row for Ended {
-    const HEAD: &'static [&'static str] = &["FINISHED", "ID", "STATE", "ATTEMPTS", "KIND", "WORKER", "LAST FAILURE"];
+    const HEAD: &'static [&'static str] = &["FINISHED", "ID", "STATE", "ATTEMPTS", "WORKER", "KIND", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
         let package = &self.package;
@@ -111,8 +125,8 @@ impl Row for Ended {
             package.id.clone(),
             package.state.into(),
             package.attempts.to_string(),
-            package.kind.clone(),
             package.worker.clone(),
+            package.kind.clone(),
             failure.map(Failure::summary).unwrap_or_default(),
         ]
     }
@@ -127,7 +141,7 @@ impl Row for Attempt {
             self.begin_time.clone().unwrap_or_else(|| "-".into()),
             self.end_time.clone().unwrap_or_default(),
             self.fence.to_string(),
-            self.worker.clone(),
+            self.worker().to_owned(),
             self.state.into(),
             if self.state == "CANCELLED" { self.state } else { self.cause.unwrap_or("-") }.into(),
             self.took.map_or_else(|| "-".into(), run_time),

@@ -286,7 +286,7 @@ impl Package {
 
 impl Row for Package {
     const HEAD: &'static [&'static str] =
-        &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "KIND", "WORKER", "LAST FAILURE"];
+        &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER", "KIND", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
         let is_consumed = self.state == state(State::Completed)
@@ -298,8 +298,8 @@ impl Row for Package {
             if is_consumed { "CONSUMED" } else { self.state }.into(),
             self.priority.to_string(),
             self.attempts_of_job().cloned().unwrap_or_else(|| self.attempts.to_string()),
-            self.kind.clone(),
             self.worker.clone(),
+            self.kind.clone(),
             self.last_failure.as_ref().map(Failure::summary).unwrap_or_default(),
         ]
     }

@@ -139,7 +139,7 @@ async fn a_search_is_bounded_and_continues_on_the_next_page() {
     let mut node = detailed().await;
     let count = limits::HISTORY_SEARCH_ROWS + 5_000;
     node.submit(vec![with_payload("wanted", "needle")]).await.unwrap();
-    // They are submitted without details, which is quicker.
+    // Recording them would only take time.
     let settings = Some(v1::QueueSettings { history_details: Some(false), ..Default::default() });
     let queue = Some(v1::Queue { name: "jobs".into(), settings, ..Default::default() });
     node.queues.update_queue(v1::UpdateQueueRequest { queue, ..Default::default() }).await.unwrap();
@@ -156,16 +156,18 @@ async fn a_search_is_bounded_and_continues_on_the_next_page() {
     }
     assert!(pages.len() > 1 && pages[0].entries.is_empty());
     assert_eq!(pages.iter().map(|page| page.entries.len()).sum::<usize>(), 1);
-    assert_eq!(pages.iter().map(|page| page.without_payload).sum::<u64>(), count);
+    assert_eq!(pages.iter().map(|page| page.examined).sum::<u64>(), count + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
 async fn a_stalled_history_drops_payloads_and_says_so() {
     const SIZE: usize = limits::HISTORY_PAYLOAD_BYTES;
     let mut node = detailed().await;
-    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let (resume, resumed) = tokio::sync::oneshot::channel::<()>();
     let history = node.history.clone();
-    tokio::spawn(async move { history.read(move |_| Ok(tokio::task::block_in_place(|| resumed.recv())), WAIT).await });
+    tokio::spawn(async move {
+        history.read(move |_| Ok(tokio::task::block_in_place(|| resumed.blocking_recv())), WAIT).await
+    });
     let count = limits::HISTORY_DETAILS_BYTES / SIZE + 200;
     for first in (0..count).step_by(50) {
         node.submit((first..first + 50).map(|id| with_payload(&id.to_string(), vec![1; SIZE])).collect())
@@ -175,7 +177,12 @@ async fn a_stalled_history_drops_payloads_and_says_so() {
     node.submit(vec![with_payload("large", vec![1; SIZE + 1])]).await.unwrap();
     drop(resume);
 
-    let omission = async |id: &str| node.job_history(id).await[0].payload_omission();
+    let omission = async |id: &str| {
+        // A payload that is still stored needs no record.
+        let request = v1::CancelPackageRequest { queue: "jobs".into(), id: id.into(), ..Default::default() };
+        node.packages.clone().cancel_package(request).await.unwrap();
+        node.job_history(id).await[0].payload_omission()
+    };
     assert_eq!(omission("large").await, Omission::TooLarge);
     assert_eq!(omission("120").await, Omission::InGap);
     assert_eq!(omission(&(count - 1).to_string()).await, Omission::Unspecified);

@@ -16,6 +16,7 @@ mod socket;
 mod transport;
 
 use std::convert::Infallible;
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -172,6 +173,8 @@ impl Endpoint {
     fn snooze(&self, delivery: &Delivery, why: &str, delay: Duration) -> Failure {
         let (lease, wait) = (delivery.lease_name(), output::duration_text(delay));
         self.note(format_args!("{lease}: {why}; retrying in {wait}, no attempt counted"));
+        // Writing to it cannot fail.
+        let _ = writeln!(delivery.log(), "{why}; retrying in {wait}, no attempt counted");
         Failure::snooze(delay)
     }
 

@@ -27,7 +27,11 @@ impl Rpc for v1::GetJobHistoryRequest {
         let stored = core.raft.view(|machine| machine.package(&queue, &self.id)).ok();
         // A removed package whose id is remembered has no body.
         let stored = stored.filter(|view| view.body.as_ref().is_some_and(|body| body.create() <= latest));
-        let stored = stored.map(|view| convert::package(&view, false));
+        let body = stored.as_ref().and_then(|view| view.body.clone());
+        let body = body.filter(|body| (1..=limits::HISTORY_PAYLOAD_BYTES).contains(&body.payload_len()));
+        let loaded = core.raft.payloads().load(body.into_iter().collect()).await.pop().and_then(Result::ok);
+        let payload = loaded.map(|body| body.share_payload()).unwrap_or_default();
+        let stored = stored.map(|view| v1::Package { payload, ..convert::package(&view, false) });
         let query = Query { queue, id: self.id.clone(), page_size: limits::HISTORY_PAGE, ..Query::default() };
         let revision = core.raft.changes().latest().0;
         let response = core.history.read(move |history| jobs(history, query, stored, latest), call.left()).await?;
@@ -74,6 +78,7 @@ fn job(history: &History, records: &[v1::Package]) -> Result<v1::JobHistory, Err
     let gaps: Vec<_> = history.gaps()?.into_iter().filter(|gap| gap.from <= last && first <= gap.to).collect();
     let is_in_gap = gaps.iter().any(|gap| (gap.from..=gap.to).contains(&package.create_revision));
     let payload_omission = match history.payload(&package.queue, package.create_revision)? {
+        _ if !package.payload.is_empty() => 0,
         Some((Ok(payload), content_type)) => {
             (package.payload, package.content_type) = (payload.into(), content_type);
             0

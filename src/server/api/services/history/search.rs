@@ -1,11 +1,13 @@
 //! `SearchHistory`. A search for a payload first examines the queue's unfinished packages, because the job in question may still
 //! be waiting or retrying. Then it walks the history. Both proceed in steps, between which apply and the recorder continue.
 
+use memchr::memmem::Finder;
 use prost::Message;
 use tokio::time::Instant;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::{State, Wall, limits};
 use wharf_machine::select::Selected;
+use wharf_machine::view::PackageBody;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -17,6 +19,8 @@ use crate::api::services::selection::filter::Selection;
 use crate::api::services::selection::{pack, page_end, unpack};
 use crate::history::{Cursor, Filter, Query};
 
+/// A step through the unfinished packages ends after so many bytes of payloads.
+const STEP_BYTES: usize = 4 << 20;
 const UNFINISHED: [State; 3] = [State::Scheduled, State::Ready, State::Leased];
 
 /// Where a search continues.
@@ -77,7 +81,8 @@ impl Rpc for v1::SearchHistoryRequest {
         let resumed = Position::parse(&unpack(tokens.decode(&page_token, &mut problems)));
         problems.check()?;
 
-        let takes_unfinished = !contains.is_empty() && until.is_none();
+        let names_unfinished = UNFINISHED.iter().any(|state| states.contains(&(*state as u32)));
+        let takes_unfinished = (names_unfinished || !contains.is_empty()) && until.is_none();
         let first = if takes_unfinished { Position::Unfinished(None) } else { Position::Finished(None) };
         let filter = Filter { contains: contains.into_bytes(), kind, labels, states };
         let mut search = Search { core, call, request: self, query, filter, response: Default::default(), bytes: 0 };
@@ -111,7 +116,7 @@ impl Search<'_> {
         self.response.entries.push(entry);
     }
 
-    /// One step through the stored packages. Their payloads are compared in the history, so that none is read from its file.
+    /// One step through the stored packages. It reads their own payloads, because the history may have deleted its copies.
     async fn unfinished(&mut self, at: Option<u64>) -> Result<Position, Refusal> {
         let (core, queue, request) = (self.core, self.query.queue.clone(), self.request);
         let is_wanted = |state: &i32| request.states.is_empty() || request.states.contains(state);
@@ -138,25 +143,28 @@ impl Search<'_> {
             let from = at.unwrap_or(*machine.positions(true).start());
             machine.begin_scan(&queues, &selection.filter, true, from..=u64::MAX)
         });
-        let mut packages = Vec::new();
+        let (mut views, mut bytes) = (Vec::new(), 0);
         let take = |package: Selected<'_>| {
-            packages.push((!package.seq(), package.view()));
-            true
+            let view = package.view();
+            bytes += view.body.as_ref().map_or(0, PackageBody::payload_len);
+            views.push((!package.seq(), view));
+            bytes < STEP_BYTES
         };
         selection.slice(core, &mut scan, take).await;
 
-        let created: Vec<_> = packages.iter().map(|(_, view)| view.create_revision.0).collect();
-        let (name, text) = (queue.clone(), self.filter.contains.clone());
-        let compared =
-            core.history.read(move |history| history.compare_payloads(&name, &created, &text), self.call.left());
-        let mut compared = compared.await?.into_iter();
-        for (position, view) in packages {
-            let Some(contains) = compared.next().filter(|_| !self.is_full()) else {
+        let needs_payload = !self.filter.contains.is_empty();
+        let bodies = views.iter().filter(|_| needs_payload).filter_map(|(_, view)| view.body.clone());
+        let mut loaded = core.raft.payloads().load(bodies.collect()).await.into_iter();
+        let finder = Finder::new(request.contains.as_bytes());
+        for (position, view) in views {
+            if self.is_full() {
                 return Ok(Position::Unfinished(Some(position)));
-            };
+            }
+            let contains =
+                loaded.next().map_or(Ok(true), |body| body.map(|body| finder.find(body.payload()).is_some()));
             self.response.examined += 1;
-            self.response.without_payload += u64::from(contains.is_none());
-            if contains == Some(true) {
+            self.response.without_payload += u64::from(contains.is_err());
+            if contains.unwrap_or(false) {
                 let attempts =
                     core.history.attempts(queue.clone(), view.id.to_string(), view.create_revision.0, self.call.left());
                 let attempts = attempts.await?.into_iter().map(attempt).collect();

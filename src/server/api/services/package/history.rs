@@ -108,6 +108,8 @@ pub(crate) fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEnt
         kind: row.kind,
         content_type: row.content_type,
         labels: row.labels,
+        group_key: row.group_key,
+        unique_key: row.unique_key,
         priority: row.priority,
         not_before: row.not_before_ms.and_then(time),
         expire_time: row.expire_ms.and_then(time),
