@@ -17,7 +17,8 @@ import msgspec
 import pytest
 
 import wharf
-from wharf._tasks.codec import codec_for, loads
+from wharf._tasks.codec import codec_for
+from wharf._tasks.exact_json import loads
 from wharf.testing import run_handler, run_task
 
 NOW = datetime(2026, 3, 1, 12, 0, 0, 5, timezone(timedelta(hours=2)))

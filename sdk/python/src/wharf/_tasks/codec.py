@@ -20,43 +20,9 @@ import msgspec
 
 from .. import _encoding
 from .compare import Comparison, is_collection, is_model
+from .exact_json import ExactDict, ExactList, ExactNumber
 
 _ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
-
-
-class _Number(float):
-    """A JSON number with digits that a float does not keep, such as 19.90."""
-
-    text: str
-
-
-class _List(list[Any]):
-    """It can contain a `_Number`."""
-
-
-class _Dict(dict[str, Any]):
-    """It can contain a `_Number`."""
-
-
-def loads(data: bytes) -> Any:
-    """Parses JSON for `Codec.load`. Other languages write a decimal as a number, so this keeps its digits."""
-    found = False
-
-    def parse(text: str) -> float:
-        nonlocal found
-        if repr(plain := float(text)) == text:
-            return plain
-        number = _Number(text)
-        number.text, found = text, True
-        return number
-
-    def mark(value: object) -> object:
-        if isinstance(value, dict):
-            return _Dict({key: mark(each) for key, each in value.items()})
-        return _List(map(mark, value)) if isinstance(value, list) else value
-
-    parsed = json.loads(data, parse_float=parse)
-    return mark(parsed) if found else parsed
 
 
 def codec_for(hint: Any) -> Codec:
@@ -113,7 +79,7 @@ class Codec:
 
     def load(self, plain: object) -> Any:
         """Also reads a number as a Decimal or, in seconds, as a timedelta."""
-        if self._has_durations or isinstance(plain, (_Number, _List, _Dict)):
+        if self._has_durations or isinstance(plain, (ExactNumber, ExactList, ExactDict)):
             plain = _spell_numbers(plain, [self._hint], self._has_durations)
         return self._convert(plain)
 
@@ -247,12 +213,12 @@ def _spell_numbers(value: Any, hints: Iterable[Any], durations: bool) -> Any:
             for key, each in (value.items() if isinstance(value, dict) else enumerate(value))
         }
         return items if isinstance(value, dict) else list(items.values())
-    text = value.text if isinstance(value, _Number) else repr(value)
+    text = value.text if isinstance(value, ExactNumber) else repr(value)
     plain = float(value) if isinstance(value, float) else value
     if any(option in (float, str, Any, type(plain)) for option in options):
         return plain
     if Decimal in options:
-        return text if isinstance(value, _Number) else plain
+        return text if isinstance(value, ExactNumber) else plain
     if durations and timedelta in options and abs(plain) <= timedelta.max.total_seconds():
         return f"{'-' if plain < 0 else ''}PT{abs(Decimal(text)):.9f}S"
     return plain

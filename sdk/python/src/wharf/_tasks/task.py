@@ -28,6 +28,7 @@ from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
 from . import attempts, defaults, unknown, zones
 from .current import running
+from .exact_json import loads
 from .options import Definition, check_options, override, scope_unique_key
 from .step_results import AnnotatedResult
 
@@ -86,7 +87,7 @@ class AppPackage(NewPackage):
     def _decode_result(self, data: bytes, content_type: str) -> Any:
         if (task := self.app.tasks.get(self.options.get("kind") or "")) is None:
             return super()._decode_result(data, content_type)
-        return task._load_result(_encoding.decode(data, content_type, _loads))
+        return task._load_result(_encoding.decode(data, content_type, loads))
 
 
 @dataclass
@@ -97,7 +98,7 @@ class Job(Submitted, Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the task and returns its return value. Raises `NoResult` if it does not complete."""
-        return self._load(self.wait(timeout)._result(_loads))
+        return self._load(self.wait(timeout)._result(loads))
 
 
 @dataclass
@@ -108,7 +109,7 @@ class AsyncJob(AsyncSubmitted, Generic[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:
         """Waits for the task and returns its return value. Raises `NoResult` if it does not complete."""
-        return self._load((await self.wait(timeout))._result(_loads))
+        return self._load((await self.wait(timeout))._result(loads))
 
 
 class BaseTask(Generic[P, R]):
@@ -203,7 +204,7 @@ class BaseTask(Generic[P, R]):
 
     def _load_arguments(self, delivery: Delivery | AsyncDelivery) -> tuple[Sequence[Any], Mapping[str, Any]]:
         try:
-            if not isinstance(payload := _loads(delivery.payload) if delivery.payload else {}, dict):
+            if not isinstance(payload := loads(delivery.payload) if delivery.payload else {}, dict):
                 raise TypeError("the payload must be a JSON object of arguments by name")
             arguments = self._signature().load_arguments(payload)
             if label := delivery._package.labels.get(zones.LABEL):
@@ -287,12 +288,6 @@ def _resolve(function: Callable[..., Any], name: str, decorator_args: Sequence[s
     from .signature import signature_of  # Programs without tasks do not load msgspec.
 
     return signature_of(function, name, decorator_args)
-
-
-def _loads(data: bytes) -> Any:
-    from .codec import loads
-
-    return loads(data)
 
 
 def module_name(module: str) -> str:
