@@ -55,9 +55,12 @@ def test_concurrent_jobs_have_exactly_their_own_lines_through_a_leader_kill(conn
             for id, outcomes in expected.items():
                 job = history(client, "jobs", id)
                 assert b'"log"' in job.package.payload
-                assert [outcome(run) for run in job.runs] == outcomes, id
-                for number, run in enumerate(job.runs):
-                    assert run.attempt.HasField("run_duration")
+                # A worker can release a package that it has only prefetched. Only a first delivery snoozes.
+                runs = {number: run for number, run in enumerate(job.runs) if run.attempt.HasField("run_duration")}
+                assert len(runs) == worker.ids("started").count(id), id
+                wanted = [each for each in outcomes if each != "RELEASED" or 0 in runs]
+                assert [outcome(run) for run in runs.values()] == wanted, id
+                for number, run in runs.items():
                     assert not run.log_omission
                     assert lines(run) == [(id, str(number), str(line)) for line in range(5)]
                     assert run.log.count("line ") == 5
@@ -79,10 +82,10 @@ def test_a_long_log_keeps_its_end_and_a_duration_excludes_prefetching(connect, n
 
 
 def test_a_queue_without_details_gets_durations_and_no_lines(connect, node, producer, queue):
-    producer.submit(queue, "a", log=3, permanent=True)
+    producer.submit(queue, "a", log=3, failures=1)
     connect(node).work(queue)
-    assert node.client.wait(queue, "a", timeout=SOON).state == "DEAD"
+    assert node.client.wait(queue, "a", timeout=SOON).state == "COMPLETED"
     job = history(node.client, queue, "a")
-    [run] = job.runs
+    [run, _] = job.runs
     assert run.attempt.run_duration.ToMicroseconds() > 0
     assert (run.log, run.log_omission, job.payload_omission) == ("", NOT_RECORDED, NOT_RECORDED)
