@@ -1,13 +1,12 @@
 """Sections that measure a three-node cluster with `wharf bench`."""
 
-from functools import partial
-
 from .page import spread, table
 from .runner import Json, Runner, values
 from .sizing import System, run_for, take_turns
 from .throughput import parameters, throughput_table
 
 CONSUMERS = 4
+TYPICAL_CONSUMERS = 256
 PREFETCH = 256
 FIRST_RATE = 60_000
 
@@ -40,12 +39,14 @@ def workers(runner: Runner) -> str:
     return relative_throughput(runner, [cycles(runner, label(f"--consumers {n}"), n) for n in (CONSUMERS, 1_000)])
 
 
-def with_and_without(runner: Runner, variant: str) -> str:
-    return relative_throughput(runner, [cycles(runner, label(each), arguments=each) for each in ("", variant)])
+def groups(runner: Runner) -> str:
+    variants = "", "--groups 100000"
+    return relative_throughput(runner, [cycles(runner, label(each), arguments=each) for each in variants])
 
 
-groups = partial(with_and_without, variant="--groups 100000")
-tls = partial(with_and_without, variant="--secure")
+def tls(runner: Runner) -> str:
+    variants = "--typical", "--typical --secure"
+    return relative_throughput(runner, [cycles(runner, label(each), TYPICAL_CONSUMERS, each) for each in variants])
 
 
 def backlog(runner: Runner) -> str:
