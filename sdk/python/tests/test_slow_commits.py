@@ -37,8 +37,7 @@ def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch
     assert (allowed[1] > 3 * call.ATTEMPT_SECONDS) == late
 
 
-@pytest.mark.parametrize("id", [None, "own"])
-def test_a_node_that_becomes_slow_gets_one_repeat_at_most_and_reports_no_duplicate(stack, id):
+def test_a_submit_to_a_node_that_becomes_slow_is_sent_once(stack):
     seen = []
 
     def submit(data, _):
@@ -46,7 +45,7 @@ def test_a_node_that_becomes_slow_gets_one_repeat_at_most_and_reports_no_duplica
         result = {"queue": "jobs", "id": package.id, "duplicate": package.id in seen}
         seen.append(package.id)
         if package.kind == "slow":
-            time.sleep(1.5 * PROBE_AFTER)
+            time.sleep(3 * PROBE_AFTER)
         return proto.SubmitResponse(results=[result]).SerializeToString()
 
     methods = {"Submit": grpc.unary_unary_rpc_method_handler(submit)}
@@ -56,7 +55,6 @@ def test_a_node_that_becomes_slow_gets_one_repeat_at_most_and_reports_no_duplica
     server.start()
     stack.callback(server.stop, None)
     client.submit("jobs")
-    first, second = client.submit("jobs", id=id, kind="slow"), client.submit("jobs", kind="slow")
-    assert not first.duplicate
-    assert 1 <= seen.count(first.id) <= (1 if id else 2)
-    assert seen.count(second.id) == 1
+    slow = client.submit("jobs", kind="slow")
+    assert not slow.duplicate
+    assert seen.count(slow.id) == 1

@@ -219,7 +219,7 @@ class Client:
             middleware: Wraps each call that submits packages. The first is the outermost.
             options: See `ConnectOptions`.
         """
-        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware), blocks=True)
+        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware))
 
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)

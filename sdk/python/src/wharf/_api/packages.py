@@ -47,43 +47,26 @@ def submit(
     A `message` goes to the package that has this id or unique key. If there is none, both are stored atomically.
     """
     with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (package,):
-        id = package.options.get("id") or None
-        return (yield from submit_as(context, package, id or new_id(), id is None, timeout, message))
+        id = package.options.get("id") or new_id()
+        with _tracing.producing(package.queue, id) as trace:
+            request = proto.SubmitRequest()
+            fill_package(request.packages.add(), package.queue, package.payload, package.options, trace)
+            request.packages[0].id = id
+            try:
+                if message is None:
+                    return (yield from _submit_one(context, request, timeout))
+                start = proto.SendMessageRequest(start=request.packages[0])
+                sent = yield from send_message(context, start, message, timeout)
+                return Receipt(package.queue, sent.id, not sent.started)
+            except Error as error:
+                error.metadata.setdefault("id", id)
+                raise
 
 
-def submit_as(
-    context: Context,
-    package: NewPackage,
-    id: str,
-    is_new_id: bool,
-    timeout: Duration | None = None,
-    message: NewMessage | None = None,
-) -> Operation[Receipt]:
-    """Submits a package that has passed the middleware. `is_new_id` means that the id was generated for this call."""
-    with _tracing.producing(package.queue, id) as trace:
-        request = proto.SubmitRequest()
-        fill_package(added := request.packages.add(), package.queue, package.payload, package.options, trace)
-        added.id = id
-        try:
-            if message is None:
-                return (yield from _submit_one(context, request, timeout, is_new_id))
-            sent = yield from send_message(context, proto.SendMessageRequest(start=added), message, timeout)
-            return Receipt(package.queue, sent.id, not sent.started)
-        except Error as error:
-            error.metadata.setdefault("id", id)
-            raise
-
-
-def _submit_one(
-    context: Context, request: proto.SubmitRequest, timeout: Duration | None, is_new_id: bool = False
-) -> Operation[Receipt]:
-    response = yield from invoke(
-        context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection, may_block=is_new_id
-    )
+def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:
+    response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
     result = response.results[0]
-    # Only this call's own earlier attempt can have submitted a new id.
-    is_duplicate = result.duplicate and not (is_new_id and result.id == request.packages[0].id)
-    return Receipt(result.queue, result.id, is_duplicate)
+    return Receipt(result.queue, result.id, result.duplicate)
 
 
 def _rejection(response: proto.SubmitResponse) -> proto.Status:

@@ -176,9 +176,8 @@ class App:
         if (parent := cluster.current.get()) and (self._addr or os.environ.get("WHARF_ADDR")):
             parent.check_child(task, self._addr)
 
-    def _submit(self, package: NewPackage, is_new_id: bool = False) -> Receipt:
-        """`is_new_id` means that the caller has generated the package's id for this submit."""
-        with self._submitting(self.client._context, package, is_new_id) as (queue, submit):
+    def _submit(self, package: NewPackage) -> Receipt:
+        with self._submitting(self.client._context, package) as (queue, submit):
             try:
                 return run(submit())
             except QueueNotFound as error:
@@ -195,15 +194,13 @@ class App:
 
     @contextmanager
     def _submitting(
-        self, context: Context, package: NewPackage, is_new_id: bool = False
+        self, context: Context, package: NewPackage
     ) -> Iterator[tuple[str, Callable[[], Operation[Receipt]]]]:
         """Runs the middleware once, and yields the final queue and a submit that can be repeated."""
-        given = package.options.get("id")
-        own = given or new_id()
-        options: PackageOptions = {**package.options, "id": own}
-        with submitting(context.middleware, [NewPackage(package.queue, package.payload, **options)]) as (final,):
-            id = final.options.get("id") or own
-            yield final.queue, partial(packages.submit_as, context, final, id, id == own and (is_new_id or not given))
+        identified = NewPackage(package.queue, package.payload, **_with_id(package.options))
+        with submitting(context.middleware, [identified]) as (final,):
+            plain = Context(context.nodes, context.timeout)
+            yield final.queue, partial(packages.submit, plain, final.queue, final.payload, **final.options)
 
     def _create_missing(self, queue: str, error: QueueNotFound) -> None:
         """Creates the queue that a submit did not find, or raises `QueueNotFound`."""
@@ -229,6 +226,10 @@ class App:
                 client.create_queue(name, **chain[name])
         with suppress(QueueExists):
             client.create_queue(own, **chain[own])
+
+
+def _with_id(options: PackageOptions) -> PackageOptions:
+    return {**options, "id": options.get("id") or new_id()}
 
 
 def _origin(function: Callable[..., Any]) -> object:

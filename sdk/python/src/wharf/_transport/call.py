@@ -17,10 +17,10 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import SubmitMiddleware
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
-from . import green, search, status
+from . import search, status
 from .backoff import Backoff
 from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
-from .nodes import PROBE_AFTER, Nodes, method_of
+from .nodes import Nodes, method_of
 from .operation import Operation, Signal, sleep
 
 ATTEMPT_SECONDS = 5.0
@@ -46,8 +46,6 @@ class Context:
     middleware: tuple[SubmitMiddleware, ...] = ()
     relay: Callable[[Message, Repeat, float], bytes] | None = None
     """Makes the calls of `invoke` in another process, and blocks."""
-    blocks: bool = False
-    """The operations run on their callers' threads, and not under asyncio."""
 
 
 class Repeat(enum.Enum):
@@ -122,24 +120,16 @@ def invoke(
     repeat: Repeat,
     timeout: Duration | None = None,
     rejection: Callable[[R], proto.Status] | None = None,
-    *,
-    may_block: bool = False,
 ) -> Operation[R]:
     """Makes a call that the server answers promptly. The default timeout is the client's.
 
     `rejection` selects a status inside the response. Unless it is OK, it is handled as the status of the call.
-
-    grpcio starts a thread for each call that does not block, which doubles its CPU time. With `may_block`, the first
-    attempt of a blocking client therefore blocks, if the connection's latest call was answered at once. Nothing can
-    probe the node meanwhile, so that attempt ends when a probe would start. Use it only if the caller cannot tell a
-    repeated request from the first.
     """
     limit = context.timeout if timeout is None else seconds(timeout)
     if context.relay is not None:
         return response.FromString(context.relay(request, repeat, limit))
     per_attempt = math.inf if repeat is Repeat.NEVER else ATTEMPT_SECONDS
-    blocks = may_block and context.blocks and limit >= ATTEMPT_SECONDS and not green.has_gevent()
-    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection, blocks=blocks))
+    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection))
 
 
 def invoke_waiting(
@@ -172,14 +162,11 @@ def _retry(
     per_attempt: float,
     rejection: Callable[[R], proto.Status] | None = None,
     interrupts: bool = True,
-    blocks: bool = False,
 ) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
     waits = per_attempt == WAIT_ATTEMPT_SECONDS
-    upload_seconds = len(data) / SLOW_LINK_BYTES_PER_SECOND
-    per_attempt += upload_seconds
-    blocks &= lane is Lane.CALLS
+    per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
     retries = Retries(nodes, timeout, repeat)
     while True:
         signal = Signal()
@@ -187,28 +174,20 @@ def _retry(
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
             started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
-            blocks &= node.is_prompt
-            if blocks:
-                allowed = min(allowed, PROBE_AFTER + upload_seconds)
-                call = nodes.block(node, method, data, allowed)
-            else:
-                call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+            call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         except UsageError as closed:
             raise retries.final(closed) from None
         error = None
         try:
-            if not blocks:
-                call.add_done_callback(signal.set)
+            call.add_done_callback(signal.set)
             while not call.done():
                 yield signal, POLL_SECONDS
                 if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
                     error = status.unresponsive(node.address)
                     break
         finally:
-            if not waits:
-                node.is_prompt = monotonic() - started < search.STAGGER
-                if not node.is_prompt and not search.has_answered(call):
-                    nodes.abandoned(node)
+            if not waits and not search.has_answered(call) and monotonic() - started >= search.STAGGER:
+                nodes.abandoned(node)
             call.cancel()
             node.long_calls.discard(signal)
         if error is not None:
@@ -229,7 +208,6 @@ def _retry(
             error.reason = "DEADLINE"
         else:
             error = nodes.failed(node, call)
-        if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed and not blocks:
+        if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
             per_attempt *= SLOW_COMMIT_FACTOR
-        blocks = False
         yield from retries.pause(error)

@@ -9,10 +9,6 @@ from importlib import import_module
 from ..errors import UsageError
 
 
-def has_gevent() -> bool:
-    return "gevent.monkey" in sys.modules
-
-
 def prepare() -> None:
     """Call it before creating a channel. A server such as gunicorn can patch a process long after its imports."""
     if (gevent := sys.modules.get("gevent.monkey")) and gevent.is_module_patched("threading"):

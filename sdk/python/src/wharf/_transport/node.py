@@ -45,9 +45,6 @@ class Node:
         self.extras: weakref.WeakSet[Node] = weakref.WeakSet()
         """Further connections for the long calls that exceed the limit of this one."""
         self.extra_of = extra_of
-        self.is_prompt = False
-        """Its latest call was answered at once."""
-        self._methods: dict[str, Any] = {}
         # gRPC sends a keepalive only while it receives nothing, so a slow download is safe. During an upload, the
         # keepalive waits behind the data.
         longest_upload_ms = 1000 * MAX_MESSAGE_BYTES // SLOW_LINK_BYTES_PER_SECOND
@@ -77,11 +74,6 @@ class Node:
             self.channel = grpc.secure_channel(f"dns:///{address}", tls, options)
         else:
             self.channel = grpc.insecure_channel(f"dns:///{address}", options)
-
-    def unary(self, method: str) -> Any:
-        if (call := self._methods.get(method)) is None:
-            call = self._methods[method] = self.channel.unary_unary(method)
-        return call
 
     def is_connecting(self) -> bool:
         """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""

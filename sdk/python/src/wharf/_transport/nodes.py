@@ -170,26 +170,11 @@ class Nodes:
         if timeout is not None:
             timeout += wall_clock_lag()  # grpcio adds it to `time.time()`, and compares that with the system's clock.
         try:
-            call = node.unary(method)
+            call: Any = node.channel.unary_unary(method)
             return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))
         except ValueError:
             if self._closed:
                 raise UsageError("the client is closed") from None
-            raise
-
-    def block(self, node: Node, method: str, request: bytes, timeout: float) -> Any:
-        """Like `start`, but returns the call once it has ended."""
-        started = monotonic()
-        try:
-            call = node.unary(method)
-            return call.with_call(request, timeout=timeout + wall_clock_lag(), metadata=self.metadata(node))[1]
-        except grpc.RpcError as failed:
-            return failed
-        except BaseException as interruption:
-            if self._closed and isinstance(interruption, ValueError):
-                raise UsageError("the client is closed") from None
-            if monotonic() - started >= STAGGER:
-                self.abandoned(node)
             raise
 
     def ask_status(self, node: Node, timeout: float, with_token: bool = True) -> Any:

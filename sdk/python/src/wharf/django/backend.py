@@ -101,21 +101,20 @@ class WharfBackend(BaseTaskBackend):
         call: Any = normalize_json({"args": args, "kwargs": kwargs})
         _check_keys(task, call)
         package = self._package(task, call)
-        is_new_id = not package.options.get("id")
         package.options["id"] = id = package.options.get("id") or new_id()
         result = _results.ready(task, id, call, timezone.now())
         if self.on_commit and connections[self.on_commit].in_atomic_block:
             # Middleware and tracing need the caller's context, which may have ended by the commit.
-            transaction.on_commit(partial(copy_context().run, self._submit, package, result, is_new_id), self.on_commit)
+            transaction.on_commit(partial(copy_context().run, self._submit, package, result), self.on_commit)
             return result
         if not self.outbox and "on_commit" not in self.options and _django_db.in_transaction():
             _warn_of_transaction(self.alias)
-        self._submit(package, result, is_new_id)
+        self._submit(package, result)
         return result
 
-    def _submit(self, package: AppPackage, result: AnyResult, is_new_id: bool) -> None:
+    def _submit(self, package: AppPackage, result: AnyResult) -> None:
         """The id changes if the package is a duplicate."""
-        id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package, is_new_id).id
+        id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
         _results.update(result, id=f"{result.task.queue_name}:{id}")
         task_enqueued.send(type(self), task_result=result)
 
