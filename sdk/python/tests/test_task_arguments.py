@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Generic, NamedTuple, NoReturn, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NoReturn, TypedDict, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -143,6 +143,8 @@ class Limits(TypedDict, total=False):
         (Row, "[1.10, 1.10]", Row(1.1, Decimal("1.10"))),
         (Limits, '{"wait": 2}', {"wait": timedelta(seconds=2)}),
         (float | timedelta, "1.50", 1.5),
+        (timedelta | Literal[-1], "-1", -1),
+        (timedelta | Literal[-1], "1", timedelta(seconds=1)),
         (Any, '{"a": [1.50]}', {"a": [1.5]}),
     ],
 )
@@ -158,6 +160,11 @@ def test_a_task_gets_the_digits_of_its_payload():
     assert repr(task.package(Decimal(0))._decode_result(b"19.90", "application/json")) == "Decimal('19.90')"
 
 
+@pytest.mark.parametrize("hint", [Box[Decimal], dict[str, list[Decimal | None]]])
+def test_a_task_gets_the_digits_of_a_nested_decimal(hint):
+    assert run_handler(echo(hint).handle, b'{"value": {"items": [19.90]}}').result == {"items": ["19.90"]}
+
+
 def test_a_model_gets_exact_numbers():
     pydantic = pytest.importorskip("pydantic")
     price = (Decimal, pydantic.Field(alias="unitPrice"))
@@ -165,6 +172,14 @@ def test_a_model_gets_exact_numbers():
     offer = codec_for(model).load(loads(b'{"unitPrice": %s, "wait": 1.50, "weight": 1.10}' % RATE.encode()))
     assert (offer.price, offer.wait, offer.weight) == (Decimal(RATE), timedelta(seconds=1.5), 1.1)
     assert codec_for(Annotated[Decimal, pydantic.Field(gt=0)]).load(loads(RATE.encode())) == Decimal(RATE)
+
+
+def test_a_model_that_rejects_the_exact_number_gets_a_float():
+    pydantic = pytest.importorskip("pydantic")
+    rounded = Annotated[Decimal, pydantic.BeforeValidator(lambda price: round(price, 2))]
+    cents = Annotated[Decimal, pydantic.Field(decimal_places=2)]
+    assert codec_for(rounded).load(loads(b"19.90")) == Decimal("19.9")
+    assert codec_for(cents).load(loads(b"19.899999999999999")) == Decimal("19.9")
 
 
 @pytest.mark.parametrize("text", ["true", "NaN", "1E+400"])

@@ -56,6 +56,7 @@ class Codec:
         parts = list(_parts(hint, {}, into_models=True))
         self._any_collection = any(part in _ABSTRACT for part in parts)
         self._has_durations = any(part is timedelta for part in parts)
+        self.has_decimals = any(part is Decimal for part in parts)
 
     def is_restorable(self) -> bool:
         """False for a class that JSON cannot restore, such as a database session."""
@@ -78,10 +79,17 @@ class Codec:
         return self.load(plain)
 
     def load(self, plain: object) -> Any:
-        """Also reads a number as a Decimal or, in seconds, as a timedelta."""
-        if self._has_durations or isinstance(plain, (ExactNumber, ExactList, ExactDict)):
-            plain = _spell_numbers(plain, [self._hint], self._has_durations)
-        return self._convert(plain)
+        """Also reads a number exactly as a Decimal or, in seconds, as a timedelta."""
+        if isinstance(plain, (ExactNumber, ExactList, ExactDict)):
+            with suppress(TypeError):  # A validator may require a number, or reject digits that a float drops.
+                return self._convert(_spell_numbers(plain, [self._hint], self._has_durations))
+            plain = json.loads(json.dumps(plain))
+        try:
+            return self._convert(plain)
+        except TypeError:
+            if not self._has_durations:
+                raise
+        return self._convert(_spell_numbers(plain, [self._hint], durations=True))
 
     def _convert(self, plain: object) -> Any:
         return _load(plain, self._hint)

@@ -109,8 +109,8 @@ class Signature:
         return {name: each.get_default(call_default_factory=True) for name, each in omitted.items()}
 
     def _prepare(self) -> None:
-        for name in self._signature.parameters:
-            self._codec(name)
+        codecs = [self._codec(name) for name in self._signature.parameters]
+        self.may_have_decimals = any(codec.has_decimals for codec in codecs)
 
     def _arrange(self, values: dict[str, Any]) -> Arguments:
         if self._by_keyword:
@@ -180,6 +180,7 @@ class DecoratedSignature(Signature):
     """
 
     def _prepare(self) -> None:
+        self.may_have_decimals = True  # Annotations are resolved only when an argument needs them.
         parameters = self._signature.parameters.values()
         self._positions = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
         self._required = {name for name in self._required if not self._may_be_supplied(name)}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import inspect
+import json
 import sys
 import warnings
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -204,9 +205,11 @@ class BaseTask(Generic[P, R]):
 
     def _load_arguments(self, delivery: Delivery | AsyncDelivery) -> tuple[Sequence[Any], Mapping[str, Any]]:
         try:
-            if not isinstance(payload := loads(delivery.payload) if delivery.payload else {}, dict):
+            signature = self._signature()
+            parse = loads if signature.may_have_decimals else json.loads
+            if not isinstance(payload := parse(delivery.payload) if delivery.payload else {}, dict):
                 raise TypeError("the payload must be a JSON object of arguments by name")
-            arguments = self._signature().load_arguments(payload)
+            arguments = signature.load_arguments(payload)
             if label := delivery._package.labels.get(zones.LABEL):
                 arguments = zones.restore(arguments, label)
             return arguments
