@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 
 import pytest
+from google.protobuf.json_format import MessageToDict
 
 import wharf
 from support import SOON, until
@@ -43,8 +44,13 @@ def runs(client, queue):
         jobs = client.rpc(request, proto.GetJobHistoryResponse, idempotent=True).jobs
         return jobs[0].runs if jobs and jobs[0].package.HasField("finish_time") else None
 
+    def was_only_prefetched(attempt):
+        """A worker releases such a package while it has no free slot, for example while it replaces a process."""
+        return MessageToDict(attempt).get("cause") == "RELEASED" and not attempt.HasField("run_duration")
+
     def read(id):
-        found = until(lambda: finished(id), f"the history of {id}")
+        leases = until(lambda: finished(id), f"the history of {id}")
+        found = [run for run in leases if not was_only_prefetched(run.attempt)]
         assert all(run.attempt.run_duration.ToMicroseconds() > 0 for run in found)
         return found
 
