@@ -107,10 +107,10 @@ def command(request, adapter, unsupported):
 def connect(request, command):
     """Starts an adapter for a cluster. With an address, it does not follow the leader unless that is requested.
 
-    A variable in `env` whose value is None is unset.
+    A variable in `env` whose value is None is unset. `command` replaces the adapter under test.
     """
 
-    def start(cluster, addr=None, *, follow_leader=None, timeout=30, env=None, prefix=()):
+    def start(cluster, addr=None, *, follow_leader=None, timeout=30, env=None, prefix=(), command=command):
         settings = {"addr": addr or cluster.addr, "follow_leader": follow_leader or not addr, "timeout": timeout}
         variables = cluster.env | cluster.variables() | (env or {})
         variables = {name: value for name, value in variables.items() if value is not None}

@@ -1,7 +1,7 @@
 """Batch handlers, and handlers that pause their group."""
 
 import pytest
-from adapter import SOON, until
+from adapter import BUILT_IN, SOON, until
 
 from wharf import proto
 
@@ -67,11 +67,11 @@ def test_a_batch_that_exceeds_max_run_charges_only_the_package_that_hangs(connec
 
 @pytest.mark.full
 def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, producer, queue, gate):
-    producer.submit(queue, "suspect", gate=gate)
-    producer.submit(queue, "confirms")
-    crashing = connect(node).work(queue, concurrency=2)
+    node.client.submit(queue, {"gate": gate}, id="suspect", kind="early")
+    node.client.submit(queue, {}, id="confirms", kind="early")
+    # The kind keeps the later packages away from this worker. Not every adapter can select one.
+    crashing = connect(node, command=BUILT_IN["python"]).work_on([{"queue": queue, "kind": "early"}], concurrency=2)
     node.client.wait(queue, "confirms", timeout=SOON)
-    node.client.drain_worker(node.client.list_workers(queue)[0].session)
     ids = producer.submit_many(queue, 2)
     connect(node).begin("work_batches", queue=queue, count=9)
     until(lambda: node.client.get_queue(queue).stats.leased == 3, "the partial batch")
