@@ -269,6 +269,31 @@ test("a tunnel that leads to another cluster does not receive the token", async 
   assert.deepEqual(tokensTo(staging).filter(Boolean), []);
 });
 
+test("a connection that breaks between two requests is checked again before it carries the token", async (t) => {
+  const tunnel = await Tunnel.start(production);
+  t.after(() => tunnel.close());
+  const env = { WHARF_ADDR: tunnel.addr };
+  await ends(await logIn("zoë", env));
+  await production.change("QueueService/CreateQueue", { name: "piped" });
+  const submit = start("submit piped --lines --id-prefix line", env);
+  t.after(() => submit.kill());
+  submit.stdin.write("first\n");
+  await until(() => submit.out.includes("line-1") || assert.equal(submit.exitCode, null, submit.err));
+
+  tunnel.leadTo(staging);
+  // Another command's round trips give the idle one time to see that its connection has closed.
+  await ends(start("queue list"), DENIED);
+  const toStaging = () => tunnel.requests.filter((request) => request.cluster === staging);
+  submit.stdin.end("second\n");
+  await until(() => toStaging().length > 0);
+  tunnel.leadTo(production);
+  assert.deepEqual(
+    toStaging().filter((request) => request.authorization),
+    [],
+  );
+  assert.match(await ends(submit), /line-2/);
+});
+
 test("a listener misses nothing while its token is refreshed, and ends with its mapping", async () => {
   provider.lifetime = 10;
   await ends(await logIn("zoë"));
