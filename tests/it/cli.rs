@@ -153,7 +153,10 @@ async fn package_commands() {
     let cancelled = wharf(addrs, &["cancel", QUEUE, "mine", "--reason", "no need", "-o", "json"]).await.json();
     assert_eq!(cancelled["state"], "CANCELLED");
     wharf(addrs, &["wait", QUEUE, "mine"]).await.fails(1);
+    wharf(addrs, &["wait", QUEUE, "mine", "--within", "0"]).await.fails(1);
     wharf(addrs, &["wait", QUEUE, "row-1", "--within", "1s"]).await.fails(75);
+    wharf(addrs, &["wait", QUEUE, "row-1", "--within", "0"]).await.fails(75);
+    wharf(addrs, &["submit", QUEUE, "--payload", "x", "--wait", "--within", "0"]).await.fails(75);
     // The same command again would make another package.
     let late = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--id", "late", "--wait", "--within", "1s"]).await;
     assert!(late.fails(75).contains("try: wharf wait jobs late"), "{}", late.err);
@@ -186,10 +189,13 @@ async fn queue_and_work_commands() {
     wharf(addrs, &["submit", QUEUE, "--payload", "bad", "--id", "bad", "--max-attempts", "1"]).await.ok();
     wharf(addrs, &["queue", "seal", QUEUE]).await.ok();
     wharf(addrs, &["submit", QUEUE, "--payload", "late"]).await.fails(1);
+    wharf(addrs, &["queue", "wait", QUEUE, "--within", "0"]).await.fails(75);
 
     let program = r#"read x; [ "$x" != bad ] || { echo "no good" >&2; exit 3; }; echo "$x of $WHARF_QUEUE attempt $WHARF_ATTEMPT""#;
     let work = wharf(addrs, &["work", "--queue", QUEUE, "--exec", program, "--concurrency", "2"]).await;
     work.ok();
+    wharf(addrs, &["wait", QUEUE, "n-1", "--within", "0"]).await.ok();
+    wharf(addrs, &["queue", "wait", QUEUE, "--within", "0"]).await.ok();
     let ended = wharf(addrs, &["queue", "wait", QUEUE, "-o", "json"]).await.json();
     assert_eq!(
         (&ended["ended"], &ended["stats"]["completed"], &ended["stats"]["dead"]),

@@ -102,6 +102,7 @@ impl Wait {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let PackageId { queue, id } = &self.named;
         let package = packages::wait(client, queue, id, self.within).await.map_err(packages::explain_timeout)?;
+        let package = package.ok_or_else(packages::not_finished)?;
         if let Some(failure) = packages::not_completed(&package) {
             if !self.result {
                 show_record(client, self.output.output, package, rows::Package::by_id).await?;

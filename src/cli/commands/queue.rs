@@ -449,7 +449,11 @@ impl Wait {
                 self.name, self.name
             ));
         }
-        let ended = client.wait_queue(&self.name, self.within).await.map_err(packages::explain_timeout)?;
+        let ended = match self.within {
+            Duration::ZERO if queue.ended => queue,
+            Duration::ZERO => return Err(packages::not_finished().into()),
+            within => client.wait_queue(&self.name, within).await.map_err(packages::explain_timeout)?,
+        };
         show(self.output, ended)?;
         Ok(Exit::Ok)
     }

@@ -153,12 +153,13 @@ impl Submit {
 
     async fn await_result(&self, client: &Client, id: &str) -> anyhow::Result<Exit> {
         output::note(format_args!("submitted {id}"));
-        let package = packages::wait(client, &self.queue, id, self.within).await.map_err(|error| {
-            // Suggest `wharf wait`, because repeating this command would submit another package.
-            let failure = Failure::new(exit::of_client(&error), error.to_string());
-            failure.next(output::package_command("wait", &self.queue, id, &["--result"]))
-        })?;
-        packages::print_result(package, self.output)
+        let failure = match packages::wait(client, &self.queue, id, self.within).await {
+            Ok(Some(package)) => return packages::print_result(package, self.output),
+            Ok(None) => packages::not_finished(),
+            Err(error) => Failure::new(exit::of_client(&error), error.to_string()),
+        };
+        // Suggest `wharf wait`, because repeating this command would submit another package.
+        Err(failure.next(output::package_command("wait", &self.queue, id, &["--result"])).into())
     }
 
     /// Submits one package per line. A retryable failure also fails the later lines of its group or unique key.

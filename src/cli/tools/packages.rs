@@ -24,8 +24,40 @@ pub fn note_unknown_outcome(last: &client::Package) {
     }
 }
 
-/// Waits for a job to finish, and prints its progress whenever that changes.
-pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> Result<client::Package, client::Error> {
+/// Waits for a job to finish. `None`: it has not finished, and `within` is 0.
+pub async fn wait(
+    client: &Client,
+    queue: &str,
+    id: &str,
+    within: Duration,
+) -> Result<Option<client::Package>, client::Error> {
+    if !within.is_zero() {
+        return wait_with_progress(client, queue, id, within).await.map(Some);
+    }
+    let state = match follow(client, queue, id).await? {
+        Some(job) => job.state,
+        None => client.get_package(queue, id).await?.state(),
+    };
+    match state {
+        State::Completed | State::Dead | State::Cancelled | State::Expired => {
+            client.wait_package(queue, id, client.timeout()).await.map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The error of a command with `--within 0`.
+pub fn not_finished() -> Failure {
+    Failure::new(Exit::TryAgain, "not finished yet")
+}
+
+/// Prints the job's progress whenever that changes.
+async fn wait_with_progress(
+    client: &Client,
+    queue: &str,
+    id: &str,
+    within: Duration,
+) -> Result<client::Package, client::Error> {
     let report = async {
         tokio::time::sleep(PROGRESS_EVERY).await;
         let (queue, id) = match moved(client, queue, id).await {
