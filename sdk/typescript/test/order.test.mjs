@@ -8,7 +8,7 @@ import { Client } from "wharf";
 import * as proto from "../dist/generated/proto.js";
 import { BATCH_BYTES } from "../dist/limits.js";
 import { decode, encode } from "../dist/wire/fields.js";
-import { freePort } from "./support/cluster.mjs";
+import { freePort, until } from "./support/cluster.mjs";
 
 const CODES = { NO_LEADER: 14, OUTCOME_UNKNOWN: 14, OVERLOADED: 8 };
 /** A package that fills a request. */
@@ -63,8 +63,12 @@ const submit = (client, { queue, payload, ...options }) => client.submit(queue, 
 
 for (const reason of ["OVERLOADED", "NO_LEADER", "OUTCOME_UNKNOWN"]) {
   test(`only unrelated packages overtake one that is retried after ${reason}`, async (t) => {
-    const { client, accepted } = await scripted(t, reason, { a: 3, b: 2, c: 1 });
-    await client.submitMany([...CHAIN, large("x", { group: "other" })]);
+    const refusals = { a: Infinity, b: 2, c: 1 };
+    const { client, accepted } = await scripted(t, reason, refusals);
+    const submitted = client.submitMany([...CHAIN, large("x", { group: "other" })]);
+    await Promise.race([submitted, until(() => accepted.has("x"))]);
+    refusals.a = 1;
+    await submitted;
     assert.equal([...accepted].join(""), "xabcd");
   });
 }
