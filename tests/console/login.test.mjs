@@ -269,29 +269,32 @@ test("a tunnel that leads to another cluster does not receive the token", async 
   assert.deepEqual(tokensTo(staging).filter(Boolean), []);
 });
 
-test("a connection that breaks between two requests is checked again before it carries the token", async (t) => {
+test("a tunnel that is replaced while a command waits for confirmation does not receive the token", async (t) => {
   const tunnel = await Tunnel.start(production);
   t.after(() => tunnel.close());
-  const env = { WHARF_ADDR: tunnel.addr };
-  await ends(await logIn("zoë", env));
-  await production.change("QueueService/CreateQueue", { name: "piped" });
-  const submit = start("submit piped --lines --id-prefix line", env);
-  t.after(() => submit.kill());
-  submit.stdin.write("first\n");
-  await until(() => submit.out.includes("line-1") || assert.equal(submit.exitCode, null, submit.err));
+  await ends(await logIn("zoë", { WHARF_ADDR: tunnel.addr }));
+  await production.change("QueueService/CreateQueue", { name: "doomed" });
+  // `script` provides the terminal that the question needs.
+  const env = { HOME: home, WHARF_ADDR: tunnel.addr, WHARF_BIN: process.env.WHARF_BIN };
+  const command = launch("script", ["-qec", '"$WHARF_BIN" queue delete doomed', "/dev/null"], { env });
+  t.after(() => command.kill());
+  let shown = "";
+  command.stdout.on("data", (data) => (shown += data));
+  await until(() => shown.includes("[y/N]") || assert.equal(command.exitCode, null, shown));
 
+  // No request is running, so none fails, and the gRPC library would reconnect by itself.
   tunnel.leadTo(staging);
-  // Another command's round trips give the idle one time to see that its connection has closed.
   await ends(start("queue list"), DENIED);
-  const toStaging = () => tunnel.requests.filter((request) => request.cluster === staging);
-  submit.stdin.end("second\n");
+  command.stdin.write("y\n");
+  const toStaging = () => tunnel.requests.filter(({ cluster }) => cluster === staging);
   await until(() => toStaging().length > 0);
   tunnel.leadTo(production);
+  const status = await command.exited;
   assert.deepEqual(
-    toStaging().filter((request) => request.authorization),
+    toStaging().flatMap(({ authorization }) => authorization ?? []),
     [],
   );
-  assert.match(await ends(submit), /line-2/);
+  assert.equal(status, 0, shown);
 });
 
 test("a listener misses nothing while its token is refreshed, and ends with its mapping", async () => {
