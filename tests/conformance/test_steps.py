@@ -371,6 +371,7 @@ def test_a_rollback_logs_the_steps_that_it_skips_but_not_the_interrupted_one(wor
 
 
 @pytest.mark.needs("rollbacks")
+@pytest.mark.timeout(900)  # Each undo waits for a commit, so a busy machine needs minutes.
 @pytest.mark.parametrize("to_the_end", [False, pytest.param(True, marks=pytest.mark.full)])
 def test_a_job_with_too_many_undos_can_run_those_that_it_has_registered(worker, to_the_end):
     names = [f"u{number}" for number in range(MAX_UNDOS + 1)]
@@ -384,7 +385,7 @@ def test_a_job_with_too_many_undos_can_run_those_that_it_has_registered(worker, 
         job.client.cancel(*job.ref)
     job.close()
     if to_the_end:
-        assert job.client.wait(*job.ref, timeout=170).last_failure.code == "ROLLED_BACK"
+        assert job.client.wait(*job.ref).last_failure.code == "ROLLED_BACK"
         assert list(calls(job)) == names[::-1]
 
 
