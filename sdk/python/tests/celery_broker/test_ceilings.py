@@ -61,6 +61,9 @@ def test_wide_fan_outs_drain(new_app, worker, node, namespace):
     for number in range(jobs):
         app.send_task("split", [number, parts, 30_000], ignore_result=True)
     running = worker(app)
+    # The first job can finish last, so each wait is for any further part.
+    for count in range(jobs * parts):
+        running.expect("<store ", count + 1)
     for number in range(jobs * parts):
         running.expect(f"<store {number}>")
 
