@@ -71,6 +71,11 @@ class Drill:
     def status(self, node: int) -> dict[str, Any]:
         return next(status for status in self.cluster.status() if status["node"] == node)
 
+    def leads(self, node: int) -> bool:
+        """Unlike `status`, it accepts that the cluster is reported as unhealthy while leadership moves."""
+        statuses = json.loads(self.cluster.attempt("cluster", "status", "-o", "json").stdout)
+        return any(status["node"] == node and status["role"] == "leader" for status in statuses)
+
     def submit(self) -> None:
         package = self.cluster.wharf("submit jobs hello --timeout 30s")
         self.acknowledged[package] = time.monotonic()
@@ -112,7 +117,8 @@ class Drill:
         with self.load():
             (command,) = self.documented("Add a standby")
             cluster.wharf(command)
-            eventually(lambda: self.status(2)["role"] != "leader")
+            eventually(lambda: not self.leads(2))
+            eventually(lambda: cluster.fails("cluster status"))
         eventually(lambda: self.status(STANDBY)["standby_lag_seconds"] != 0)
         assert self.status(STANDBY)["role"] == "standby"
         cluster.wharf("doctor")
