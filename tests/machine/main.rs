@@ -31,6 +31,7 @@ mod group_review;
 mod harness;
 mod identity;
 mod interpreter;
+mod invalid_snapshots;
 mod limits;
 mod logs;
 mod memory;

@@ -238,7 +238,24 @@ pub fn read_state(
     state.queues = Slab::restore(queues, globals.free_queue);
     state.sessions = Slab::restore(sessions, globals.free_session);
     state.packages.set_free_head(globals.free_package);
+    validate_slot_numbers(&state)?;
     Ok(state)
+}
+
+/// The index allocates its tables up to the highest slot number that it meets, so a wrong one would exhaust memory.
+/// `Machine::check` reports the other inconsistencies.
+fn validate_slot_numbers(state: &State) -> Result<(), Broken> {
+    let (queues, sessions) = (state.queues.slots(), state.sessions.slots());
+    if state.packages.iter().any(|(_, package)| package.phase == Phase::Leased && package.session >= sessions) {
+        return Err(broken("a lease of a session that is not there"));
+    }
+    if state.sessions.iter().flat_map(|(_, session)| &session.queues).any(|queue| *queue >= queues) {
+        return Err(broken("a session of a queue that is not there"));
+    }
+    if state.sweeps.values().any(|sweep| sweep.queue >= queues) {
+        return Err(broken("a sweep of a queue that is not there"));
+    }
+    Ok(())
 }
 
 /// The profiles to share, by queue and kind: the one without options, and the most recent one.
