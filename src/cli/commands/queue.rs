@@ -443,7 +443,7 @@ impl Delete {
 impl Wait {
     async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let queue = client.get_queue(&self.name).await?;
-        if !queue.sealed {
+        if !queue.sealed && !self.within.is_zero() {
             output::note(format_args!(
                 "queue {} is not sealed, so this waits until it is; to seal it: wharf queue seal {}",
                 self.name, self.name
