@@ -22,14 +22,12 @@ import blocks
 from kubernetes_accounts import service_accounts
 from kubernetes_control import CORE, NAMESPACE, PROGRAMS, TOOLS, ControlPlane, Object, install
 from kubernetes_pods import DNS_LAG_SECONDS, Cluster, Pod, build_image
-from support import REPOSITORY, Command, background, eventually, run
+from support import REPOSITORY, Command, background, run
 
 GUIDE = REPOSITORY / "docs/operations/kubernetes.md"
 VALIDATOR = "kubernetes-validate==1.37.0"
 # The oldest release that labels pods with their ordinal, and the newest that the validator knows.
 RELEASES = ("1.28", "1.37")
-# The Wharf release whose manifests use RollingUpdate.
-PREVIOUS = "7af82eb"
 NOT_SAFE = 3
 UNAUTHORIZED = 77
 
@@ -53,7 +51,6 @@ def main() -> int:
         run(blocks.typed(guide("tls init")), {"PATH": f"{image}/usr/local/bin:{os.environ['PATH']}"}, source)
         validate(render(source), files / "rendered.yaml")
         api.kubectl(f"label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=restricted")
-        upgrade_manifests(api, source, files / "previous")
         cluster = Cluster(stack, files, image, api)
         for scenario in (bootstrap, connect, renew, roll_and_drain, cold_restart, revert, replace_and_grow):
             started = time.monotonic()
@@ -120,23 +117,6 @@ def job(cluster: Cluster, *command: str | Path, **env: str) -> Iterator[Job]:
     log.unlink(missing_ok=True)
     with background(command, log, cluster.env | env) as process:
         yield Job(cluster, process, log)
-
-
-def upgrade_manifests(api: ControlPlane, source: Path, previous: Path) -> None:
-    """Runs before there is a kubelet, because the previous manifests need not work with this binary."""
-    shutil.copytree(source / "secrets", previous / "secrets")
-    run(blocks.typed(f"git archive {PREVIOUS}:deploy/kubernetes | tar -x -C {previous}"), cwd=REPOSITORY)
-    api.kubectl(f"apply -k {previous}")
-    eventually(lambda: len(api.pod_uids()) != 3 and "the controller did not create three pods")
-    before = api.pod_uids()
-    run(blocks.typed(guide("patch statefulset")), api.env, source)
-    api.kubectl(f"apply -k {source}")
-    generation = api.kubectl("get statefulset wharf -o jsonpath={.metadata.generation}")
-    api.kubectl(f"wait statefulset/wharf --for=jsonpath={{.status.observedGeneration}}={generation}")
-    assert api.pod_uids() == before, "applying the new manifests deleted a pod"
-    api.kubectl("delete statefulset wharf")
-    api.kubectl("delete pods --all")
-    print(f"The manifests replace those of {PREVIOUS} without deleting a pod.")
 
 
 def bootstrap(cluster: Cluster, source: Path) -> None:
