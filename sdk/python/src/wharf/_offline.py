@@ -14,9 +14,8 @@ from ._tasks.task import AsyncTask, Task
 from ._worker import batch
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
 from ._worker.exceptions import PauseGroup, RollBack, StepFailed
+from ._worker.invocation import call_handler, call_handler_async
 from ._worker.reply import News, Reply
-from ._worker.steps.asynchronous import call_handler_async
-from ._worker.steps.blocking import call_handler
 from .errors import LeaseLost, UsageError
 from .types import Package, PackageOptions
 

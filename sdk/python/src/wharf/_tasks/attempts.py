@@ -54,7 +54,7 @@ def is_exhausted(message: str) -> bool:
 
 def is_final(delivery: BaseDelivery, retry: Retry, error: BaseException) -> bool:
     """Whether the handler's exception is known to finish the package."""
-    if (run := delivery._run) is not None and run.history.cancelling and run.undos.exist:
+    if (run := delivery._run) is not None and run.history.cancelling and run.journal.has_undos:
         return False  # The cluster starts the rollback.
     if delivery._cancel_reason is not None:
         return delivery._cancel_reason == "timeout" and is_last(delivery)

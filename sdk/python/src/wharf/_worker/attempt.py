@@ -19,8 +19,7 @@ from .batch import BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .exceptions import CANCEL_REQUESTED, pause_request, retry_delay
 from .handlers import Handler
-from .steps.asynchronous import call_handler_async
-from .steps.blocking import call_handler
+from .invocation import call_handler, call_handler_async
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer

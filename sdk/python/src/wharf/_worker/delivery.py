@@ -23,17 +23,14 @@ from .run_log import RunLog
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
-from .steps.calls import Call
-from .steps.functions import FunctionCall, ResultCodec, RetryPolicy
-from .steps.races import is_late
+from .steps.calls import Call, is_late
+from .steps.functions import FunctionCall, RetryPolicy
+from .steps.host import ResultCodec, Store
 from .steps.run import Run
 
 MAX_CHECKPOINT_BYTES = 64 << 10
 MAX_PROGRESS_CHARACTERS = 200
 CUT_OFF = "the worker has lost contact with the cluster"
-
-Store = Callable[[int, int, bytes], Reply]
-"""Sends a frame about the lease, such as a checkpoint. It takes the kind of frame, the fence and the body."""
 
 _first_step = threading.Lock()
 

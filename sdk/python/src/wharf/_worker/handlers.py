@@ -14,10 +14,9 @@ from . import batch
 from .cluster import Cluster
 from .endings import OnEnding
 from .hooks import Hooks
+from .invocation import call_handler, call_handler_async
 from .loops import wraps_async
 from .retry import Retry
-from .steps.asynchronous import call_handler_async
-from .steps.blocking import call_handler
 
 MAX_SUBSCRIPTION = 64
 """Limit of a session's pairs of a queue and a kind."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from .. import _django_db
 from .delivery import Delivery
-from .steps.asynchronous import call_handler_async
+from .invocation import call_handler_async
 
 
 def wraps_async(function: Any) -> bool:

@@ -36,9 +36,8 @@ from .._worker import loops, results
 from .._worker.delivery import Delivery
 from .._worker.endings import Ending
 from .._worker.exceptions import BadArguments
+from .._worker.invocation import call_handler, call_handler_async
 from .._worker.retry import Retry
-from .._worker.steps.asynchronous import call_handler_async
-from .._worker.steps.blocking import call_handler
 from .._worker.worker import Worker
 from ..errors import InvalidArgument, NotFound, UsageError
 from ..types import PackageOptions

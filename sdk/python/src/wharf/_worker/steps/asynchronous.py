@@ -1,76 +1,32 @@
 """Drives the calls of an `async def` handler. The scheduler advances whenever all of its tasks are blocked."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import platform
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ... import _django_db
 from ..._clock import monotonic
 from ...errors import UsageError
 from ..exceptions import Cancelled, Suspended
 from ..reply import Reply
-from . import conclusion, idle, internals
-from .calls import Call, Failure, inside
+from . import idle, internals
+from .calls import Branch, Call, Failure, current_branch, inside
 from .functions import FunctionCall
 from .internals import Node, blocker_of, callbacks_of
 from .joins import Joins
-from .races import Branch, Race, current_branch
+from .races import Race
 from .run import Run
-from .undos import Undo
-
-if TYPE_CHECKING:
-    from ..delivery import BaseDelivery
 
 CANCELLATION_GRACE_SECONDS = 1.0
 MAX_COLLECTING_SECONDS = 30.0
 
 _caught: ContextVar[tuple[Failure, ...]] = ContextVar("wharf.caught", default=())
 """The failures that were raised in this task, or in its creator before it was created."""
-
-
-async def call_handler_async(function: Callable[[Any], Awaitable[Any]], delivery: BaseDelivery) -> Any:
-    """Calls a handler, and lets its running steps finish. A suspension returns normally."""
-    delivery._root = asyncio.current_task()
-    token = idle.owner.set(id(delivery))
-    try:
-        await _django_db.inspect_waiting_thread()  # Now, so that it does not delay the handler's first calls.
-        value = await function(delivery)
-    except BaseException as error:
-        if (run := conclusion.note_ending(delivery, error)) is not None and await _conclude(run, error):
-            return None
-        raise
-    else:
-        if (run := conclusion.note_ending(delivery, None)) is not None:
-            await _conclude(run, None)
-        return value
-    finally:
-        with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
-            idle.owner.reset(token)
-
-
-async def _conclude(run: Run, error: BaseException | None) -> bool:
-    if run.undos.is_collecting and run.delivery._cancel_reason is not None:
-        run.halt_cancelled()
-    elif run.undos.is_collecting:
-        await run.delivery._driven_by(AsyncDriver).finish_collecting()
-    if isinstance(driver := run.delivery._driver, AsyncDriver):
-        if isinstance(error, Cancelled) and run.history.rollback is None and not run.is_due_for_rollback:
-            await driver.finish_clean_up()
-        driver.close()
-    for work in conclusion.conclude(run, error):
-        if isinstance(work, Undo):
-            await work.context.run(asyncio.create_task, work.execute_async())
-        else:
-            with suppress(Exception):  # `Run.confirm` deals with it.
-                await work.wait()
-    return run.conclude(error)
 
 
 class _Branch(Branch):
@@ -169,13 +125,13 @@ class AsyncDriver:
     def _abandon_children(self, losers: Sequence[Branch]) -> None:
         """The handler can end before the cancelled tasks have run again."""
         with self.run.lock:
-            for call in list(self.run.scheduler.blocked):
+            for call in list(self.run.blocked):
                 if call.abandonment() and any(branch.has_any([call]) for branch in losers):
-                    self.run.scheduler.abandon(call, asyncio.CancelledError())
+                    self.run.abandon(call, asyncio.CancelledError())
 
     def is_working(self, branch: _Branch) -> bool:
         """Whether a branch is in no call, and awaits no task that is. If so, looks again once it continues."""
-        if branch.has_any(self.run.scheduler.blocked) or branch.task in self._joins.trace(self._tasks.values()):
+        if branch.has_any(self.run.blocked) or branch.task in self._joins.trace(self._tasks.values()):
             return False
         if (blocker := blocker_of(branch.task)) is not None:
             blocker.remove_done_callback(self._watch)
@@ -222,7 +178,7 @@ class AsyncDriver:
             if (run.failures or task is not self._root) and not (call.is_repeat or call.is_passed_over):
                 self._new.append((call, [*_caught.get(), *run.being_caught()]))
         # A task that is not awaited may have started eagerly, inside another that is still running.
-        is_alone = len(run.scheduler.blocked) == 1 and (task is self._root or (call.startable and callbacks_of(task)))
+        is_alone = len(run.blocked) == 1 and (task is self._root or (call.startable and callbacks_of(task)))
         if is_alone and self._monitor.others_are_blocked(id(run.delivery)):
             self._on_blocked()  # Sequential code needs no turn of the loop per step.
         else:
@@ -236,7 +192,7 @@ class AsyncDriver:
             _caught.set((*filter(run.is_open, _caught.get()), failure))
         if run.failures:
             self._joins.resumed(task, failure)
-        if run.scheduler.blocked or task is not self._root:
+        if run.blocked or task is not self._root:
             self._watch()
 
     async def _complete(self, call: Call, loop: asyncio.AbstractEventLoop) -> None:
@@ -251,7 +207,7 @@ class AsyncDriver:
                 await self._woken(call, loop, until_start=False)
         except BaseException as error:
             with self.run.lock:
-                self.run.scheduler.abandon(call)
+                self.run.abandon(call)
                 if call.running and not executed:
                     self.run.scheduler.stopped(call, None)
             if isinstance(error, asyncio.CancelledError) and isinstance(call, FunctionCall) and not _has_lost():
@@ -285,7 +241,7 @@ class AsyncDriver:
                 # The handler takes the same branch if its timeout can cancel the step again.
                 await asyncio.sleep(call.pause + CANCELLATION_GRACE_SECONDS)
                 with run.lock:
-                    run.scheduler.resume(call)
+                    run.resume(call)
                 return
             try:
                 if inspect.isawaitable(value := call.function()):
@@ -343,7 +299,7 @@ class AsyncDriver:
             self._begin_unwinding()
         elif scheduler.flush is not None:
             scheduler.flush.add_done_callback(self._watch)
-        elif scheduler.blocked and any(not call.running or call.order for call in scheduler.blocked):
+        elif run.blocked and any(not call.running or call.order for call in run.blocked):
             self._watch()
 
     def _begin_unwinding(self) -> None:

@@ -4,52 +4,19 @@ Each branch of `first` has a thread, but outside the functions of steps only one
 own threads cannot be tracked, so their calls advance without waiting for other branches.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ... import _django_db
 from ...errors import UsageError
 from ..exceptions import Suspended
-from . import conclusion, executors
-from .calls import Call, Failure, inside
+from . import executors
+from .calls import Branch, Call, Failure, current_branch, inside
 from .functions import FunctionCall
-from .races import Branch, Race, current_branch
+from .races import Race
 from .run import Run
-from .undos import Undo
-
-if TYPE_CHECKING:
-    from ..delivery import BaseDelivery
-
-
-def call_handler(function: Callable[[Any], Any], delivery: BaseDelivery) -> Any:
-    """Calls a blocking handler, and lets its running steps finish. A suspension returns normally."""
-    delivery._root = threading.get_ident()
-    try:
-        value = function(delivery)
-    except BaseException as error:
-        if (run := conclusion.note_ending(delivery, error)) is None:
-            raise
-        if run.is_waiting and run.being_caught():  # One thread's wait must not hide the failure of another.
-            run.halt(error)
-        if _conclude(run, error):
-            return None
-        raise
-    if (run := conclusion.note_ending(delivery, None)) is not None:
-        _conclude(run, None)
-    return value
-
-
-def _conclude(run: Run, error: BaseException | None) -> bool:
-    for work in conclusion.conclude(run, error):
-        if isinstance(work, Undo):
-            work.context.run(work.execute)
-        else:
-            work.exception()
-    return run.conclude(error)
 
 
 class Abandoned(Suspended):
@@ -104,7 +71,7 @@ class BlockingDriver:
                 self._execute(call, branch)
         except BaseException:
             with run.lock:
-                run.scheduler.abandon(call)
+                run.abandon(call)
                 if call.running:
                     run.scheduler.stopped(call, None)
                 self._notify()
@@ -230,7 +197,7 @@ class BlockingDriver:
             if isinstance(branch.blocker, _Race):
                 self._abandon(branch.blocker)
             elif branch.blocker is not None:
-                self.run.scheduler.abandon(branch.blocker, Abandoned())
+                self.run.abandon(branch.blocker, Abandoned())
 
     def _current_branch(self) -> _Branch | None:
         if (branch := self._branches.get(threading.get_ident())) is not None and branch.lost:

@@ -1,34 +1,22 @@
 """The steps whose functions the worker runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 from ... import _encoding, proto
 from .. import results, step_errors
 from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, PermanentFailure, RollBack, pause_request, retry_delay
 from .calls import Call
 from .history import Arrival
-
-if TYPE_CHECKING:
-    from .run import Run
+from .state import RunState
 
 MAX_VALUE_BYTES = 2 << 20
 ANNOTATED_JSON = f"{_encoding.JSON}; annotated=true"
 """The content type of a result that its function's annotation restores. Other readers see JSON."""
 _MAX_DOUBLINGS = 64
 _RUN, _PENDING, _COMPLETED, _FAILED = proto.Step.RUN, proto.Step.PENDING, proto.Step.COMPLETED, proto.Step.FAILED
-
-
-class ResultCodec(Protocol):
-    """How a typed task converts a step's result to JSON and back."""
-
-    def dump(self, value: object) -> bytes: ...
-
-    def load(self, plain: object, data: bytes) -> object: ...
 
 
 @dataclass(frozen=True)
@@ -56,8 +44,9 @@ class FunctionCall(Call):
     _error: Exception | None = None
     _attempts = 0
 
-    def __init__(self, run: Run, name: str, function: Callable[[], object], policy: RetryPolicy | None) -> None:
-        self.run, self.name, self.function, self._policy = run, name, function, policy
+    def __init__(self, run: RunState, name: str, function: Callable[[], object], policy: RetryPolicy | None) -> None:
+        self.run, self.history = run, run.history
+        self.name, self.function, self._policy = name, function, policy
         self.is_repeat = run.reopen(name) if run.failures else False
         step = run.claim(name, _RUN)
         if step is not None and step.status != _PENDING:
@@ -77,7 +66,7 @@ class FunctionCall(Call):
         if isinstance(self._error, step_errors.StepCancelled) and self.run.delivery._is_async:
             self.pause, self.order, self.startable = self._error.seconds, 0, True
         elif not self.order:
-            self._arrival = self.run.history.arrival(step)
+            self._arrival = self.history.arrival(step)
 
     def _load_pending(self, last: proto.Step | proto.StepRecord) -> None:
         self._attempts = last.attempts
@@ -146,7 +135,7 @@ class FunctionCall(Call):
         if not self.has_run:
             error = step_errors.StepCancelled(self.name, seconds)
             records = [step_errors.record(self.name, _FAILED, error)] if self._outcome is None else []
-            self._report(error, records, of_function=True)
+            self.run.report(self, error, records, of_function=True)
 
     def arrival(self) -> Arrival | None:
         return self._arrival
@@ -165,7 +154,8 @@ class FunctionCall(Call):
         error = step_errors.restore(outcome) if self._error is None else self._error
         if outcome.status == _FAILED or self._is_exhausted():
             self.run.final(error)
-        raise self._report(error, [self._restated(_FAILED)] if outcome.status == _PENDING else [], of_function=True)
+        records = [self._restated(_FAILED)] if outcome.status == _PENDING else []
+        raise self.run.report(self, error, records, of_function=True)
 
     def _restated(self, status: int) -> proto.StepRecord:
         kept = {

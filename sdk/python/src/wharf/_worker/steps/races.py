@@ -13,86 +13,16 @@ under names of their own, because the winner and the code after the race may use
 Callers must hold the run's lock.
 """
 
-from __future__ import annotations
-
-import hashlib
-from collections.abc import Callable, Iterable, Iterator
-from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from ..exceptions import Cancelled
-from .calls import Call, Failure, inside
-
-if TYPE_CHECKING:
-    from .run import Run
-
-MARKED_DEPTHS = 32
-MAX_NAME_BYTES = 256
-
-current_branch: ContextVar[Branch | None] = ContextVar("wharf.branch", default=None)
-"""The innermost branch of `first`."""
+from .calls import Branch, Call, Failure, RaceState
+from .state import RunState
 
 
-def is_late() -> bool:
-    """Whether the caller's branch has got a result after it had lost. The function of a step or an undo never has."""
-    return (branch := current_branch.get()) is not None and branch.is_late() and inside.get() is None
-
-
-class Branch:
-    def __init__(self, race: Race) -> None:
-        self.race = race
-        self.ended = False
-        self.error: BaseException | None = None
-        self.finished: list[Call] = []
-        """The calls whose outcome it has got, including those of nested races."""
-        self.got_late_result = False
-        self._first_call = ""
-
-    def lineage(self) -> Iterator[Branch]:
-        """This branch, and those around it."""
-        branch: Branch | None = self
-        while branch is not None:
-            yield branch
-            branch = branch.race.parent
-
-    def has_any(self, calls: Iterable[Call]) -> bool:
-        return any(call.branch is not None and self in call.branch.lineage() for call in calls)
-
-    def is_passed_over(self) -> bool:
-        return any(each.race.kept not in (None, each) for each in self.lineage())
-
-    def is_late(self) -> bool:
-        return any(each.got_late_result for each in self.lineage())
-
-    def late_name(self, name: str) -> str:
-        """The name under which an undo is stored if the branch registers it late."""
-        named = next((each for each in self.lineage() if each._first_call), self)
-        text = f"{name}@lost-{named.race.depth}:{named._first_call}"
-        return text if len(text.encode()) <= MAX_NAME_BYTES else hashlib.sha256(text.encode()).hexdigest()
-
-    def is_working(self) -> bool:
-        """Whether it waits for something other than Wharf's calls. A blocking driver does not advance meanwhile."""
-        return False
-
-    def began(self, call: Call) -> None:
-        for each in self.lineage():
-            each._first_call = each._first_call or call.name
-            if call.won_races & each.race.bit and each.race.kept is None and each.race.winner is None:
-                each.race.kept = each
-
-    def got(self, call: Call) -> None:
-        for each in self.lineage():
-            each.finished.append(call)
-
-
-class Race:
-    def __init__(self, run: Run, parent: Branch | None, size: int, on_decided: Callable[[], object]) -> None:
-        self.parent = parent
-        self.branches: list[Branch] = []
-        self.kept: Branch | None = None
-        self.winner: Branch | None = None
-        self.depth = 0 if parent is None else len(list(parent.lineage()))
-        self.bit = 1 << self.depth if self.depth < MARKED_DEPTHS else 0
+class Race(RaceState):
+    def __init__(self, run: RunState, parent: Branch | None, size: int, on_decided: Callable[[], object]) -> None:
+        super().__init__(parent)
         self._run, self._size, self._on_decided = run, size, on_decided
         self._ended: list[Branch] = []
 
@@ -116,20 +46,24 @@ class Race:
             if is_waiting is not None:
                 if not late.order:  # Otherwise an earlier run has got the result before the race was decided.
                     next(each for each in self.branches if each.has_any([late])).got_late_result = True
-                self._run.scheduler.offer_results(late)
+                self._offer_results(late)
             return is_waiting is not None
         if not self.is_passed_over():
             self._mark(candidate)
         self._decide(candidate)
         return True
 
-    def is_passed_over(self) -> bool:
-        return self.parent is not None and self.parent.is_passed_over()
+    def _offer_results(self, call: Call) -> None:
+        """Resumes a loser's call with the results of its children, or with `Cancelled` if it has only some."""
+        if call.abandonment():
+            self._run.abandon(call, call.cancellation("another branch of first has finished"))
+        else:
+            self._run.resume(call)
 
     def _late_call(self, winner: Branch) -> Call | None:
         """The oldest call of a loser that has the result of a child."""
         losers = [each for each in self.branches if each is not winner]
-        calls = (call for call in self._run.scheduler.blocked if call.has_child_results)
+        calls = (call for call in self._run.blocked if call.has_child_results)
         return next((call for call in calls if any(each.has_any([call]) for each in losers)), None)
 
     def _candidate(self) -> Branch | None:
@@ -167,4 +101,4 @@ class Race:
                 if failure := self._open_failure(call) or self._open_failure(calls[-1]):
                     failure.records = [*failure.records, call.mark(self.bit)]
                 else:
-                    self._run.scheduler.enqueue([call.mark(self.bit)])
+                    self._run.journal.enqueue([call.mark(self.bit)])

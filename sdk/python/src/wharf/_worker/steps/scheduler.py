@@ -18,32 +18,21 @@ No method blocks, and callers must hold the run's lock. Removing an item from th
 that is done stays in the heaps and is discarded when it reaches the top.
 """
 
-from __future__ import annotations
-
-from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterator
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING
 
 from ... import proto
-from ..._transport.node import BATCH_BYTES
 from ..exceptions import Suspended
 from ..reply import Reply
-from .calls import Call
+from .calls import Branch, Call
 from .functions import FunctionCall
 from .history import Arrival
-
-if TYPE_CHECKING:
-    from .races import Branch, Race
-    from .run import Run
-
-MAX_RECORDS = 1000
+from .races import Race
+from .state import RunState
 
 
 class Scheduler:
-    def __init__(self, run: Run) -> None:
-        self.blocked: dict[Call, int] = {}
-        """The calls that are not done. Each has a sequence number, which breaks ties in the heaps."""
+    def __init__(self, run: RunState) -> None:
         self.flush: Reply | None = None
         """The reply to the queued records that were sent last, or the end of an outage. Nothing advances before it."""
         self.may_pause = True
@@ -55,12 +44,11 @@ class Scheduler:
         self.flushed_name = ""
         self.races: list[Race] = []
         """The calls of `first` that have not returned."""
-        self._run = run
+        self._run, self._journal = run, run.journal
         self._calls = self._running = 0
         self._ordered: list[tuple[int, int, Call]] = []
         self._arrived: list[tuple[Arrival, int, Call]] = []
         self._startable: list[Call] = []
-        self._queued: deque[tuple[proto.StepRecord, Exception | None]] = deque()
         self._taking = False
         self._drained: Reply | None = None
 
@@ -68,16 +56,11 @@ class Scheduler:
     def is_busy(self) -> bool:
         return self._running > 0 or self.flush is not None
 
-    @property
-    def has_abandoned(self) -> bool:
-        """Whether the cluster has yet to learn that a child is no longer wanted."""
-        return any(record.observation.abandoned for record, _ in self._queued)
-
     def add(self, call: Call) -> None:
         """Registers a call that blocks its branch, as one to start, to replay or to observe, or else as waiting."""
         self._run.check_active()
-        number = self.blocked[call] = self._calls = self._calls + 1
-        call.follows_cancellation = bool(self._run.undos.cancelled)
+        number = self._run.blocked[call] = self._calls = self._calls + 1
+        call.follows_cancellation = bool(self._run.cancelled)
         if call.branch is not None:
             call.branch.began(call)
         if call.startable:
@@ -86,15 +69,6 @@ class Scheduler:
             heappush(self._ordered, (call.order, number, call))
         elif (arrival := call.arrival()) is not None:
             heappush(self._arrived, (arrival, number, call))
-
-    def enqueue(self, records: Iterable[proto.StepRecord], makes_final: Exception | None = None) -> None:
-        """Queues records to commit before a function starts, a branch gets a message, or the package is suspended.
-
-        If the records store a failure that the handler has handled, `makes_final` is that error. Once they are sent,
-        every later run would raise it too.
-        """
-        if self._run.history.rollback is None:
-            self._queued.extend((record, makes_final) for record in records)
 
     def advance(self) -> bool:
         """Takes one action, in the order that the module's docstring gives. Call it when all branches are blocked.
@@ -107,9 +81,9 @@ class Scheduler:
             self.flush = None
             self._run.confirm(self.flushed_name, flush)
             return True
-        if not self.blocked:
+        if not self._run.blocked:
             return False
-        if self._taking and self._queued:
+        if self._taking and self._journal.queued:
             return self._flush()
         self._taking = False
         if self.races and self._settle_race():
@@ -133,11 +107,11 @@ class Scheduler:
         if call.has_run:
             record.order = call.order = self._run.history.next_order()
             if not call.done:
-                heappush(self._ordered, (call.order, self.blocked[call], call))
+                heappush(self._ordered, (call.order, self._run.blocked[call], call))
         # An undo may follow a queued observation, without which a rollback would not reach it.
-        if self._run.undos.unsent and not self._queued:
-            holds_functions = self._run.undos.must_precede_functions and self.flush is None
-            sent = self._run.send((*self._run.undos.take_unsent(), record))
+        if self._journal.unsent and not self._journal.queued:
+            holds_functions = self._journal.must_precede_functions and self.flush is None
+            sent = self._run.send((*self._journal.take_unsent(), record))
             if holds_functions:
                 self.flush, self.flushed_name = sent, call.name
             return sent
@@ -153,36 +127,10 @@ class Scheduler:
         call.running = False
         self._running -= 1
         if self._drained is not None:
-            self.resume(call, None if call.order else Suspended())
+            self._run.resume(call, None if call.order else Suspended())
             if not self._running:
                 drained, self._drained = self._drained, None
                 drained.resolve(True)
-
-    def resume(self, call: Call, interrupt: BaseException | None = None) -> None:
-        """Lets the call's branch continue. With `interrupt`, the call raises that in place of its outcome."""
-        if not call.done:
-            del self.blocked[call]
-            call.done, call.interrupt = True, interrupt
-            if call.wake is not None:
-                call.wake()
-
-    def abandon(self, call: Call, interrupt: BaseException | None = None) -> None:
-        """Ends a call whose outcome nothing awaits any more, such as that of a branch that lost a race."""
-        if not call.done:
-            self.enqueue(call.abandonment())
-            self.resume(call, interrupt)
-
-    def offer_results(self, call: Call) -> None:
-        """Resumes a loser's call with the results of its children, or with `Cancelled` if it has only some."""
-        if call.abandonment():
-            self.abandon(call, call.cancellation("another branch of first has finished"))
-        else:
-            self.resume(call)
-
-    def interrupt(self, error: BaseException | None) -> None:
-        """Unwinds all branches, by default with `Suspended`."""
-        for call in list(self.blocked):
-            self.resume(call, Suspended() if error is None else error)
 
     def close(self) -> Reply | None:
         """Unwinds the branches that are still blocked when the handler ends.
@@ -191,36 +139,36 @@ class Scheduler:
         reply that resolves when the last function has stopped. Returns None if there are none, or if the delivery
         was cancelled and so can record nothing.
         """
-        for call in list(self.blocked):
+        for call in list(self._run.blocked):
             if not call.running:
-                self.resume(call, Suspended())
+                self._run.resume(call, Suspended())
         if not self._running or self._run.delivery._cancel_reason is not None:
             return None
         self._drained = self._drained or Reply()
         return self._drained
 
-    def take_records(self) -> list[proto.StepRecord]:
-        """Removes as many unsent records as fit into a request."""
-        records = self._run.undos.take_unsent()
-        size = 0
-        while self._queued and len(records) < MAX_RECORDS and size < BATCH_BYTES:
-            record, error = self._queued.popleft()
-            records.append(record)
-            size += record.ByteSize()
-            if error is not None:
-                self._run.final(error)
-        return records
+    def commit(self) -> Iterator[Reply]:
+        """Stores the unsent records after the handler has ended. Takes the lock, and yields each reply to wait for."""
+        if (sent := self.flush) is not None:
+            yield sent
+            self._run.confirm(self.flushed_name, sent)
+        while self._run.delivery._cancel_reason is None:
+            with self._run.lock:
+                if not (records := self._journal.take_records()):
+                    return
+            yield (sent := self._run.send(records))
+            self._run.confirm(records[-1].name, sent)
 
     def _deliver(self, call: Call) -> None:
         if call.branch is not None:
             call.branch.got(call)
-        self.resume(call)
+        self._run.resume(call)
 
     def _settle_race(self) -> bool:
         """Decides a race in which a branch has ended, if the others had to get to their waits first."""
 
         def is_waiting(branch: Branch) -> bool:
-            busy = [call for call in self.blocked if call.running or call.order]
+            busy = [call for call in self._run.blocked if call.running or call.order]
             return not (branch.has_any(busy + self._ready_to_start()) or branch.is_working())
 
         # A race within a loser goes first, because that loser's undos may follow it.
@@ -238,7 +186,7 @@ class Scheduler:
         return self._startable
 
     def _race_has_news(self) -> bool:
-        racing = (call for call in self.blocked if call.branch is not None)
+        racing = (call for call in self._run.blocked if call.branch is not None)
         return any(call.has_news() and not call.is_passed_over for call in racing) and not self._has_working_branch()
 
     def _start(self) -> bool:
@@ -254,7 +202,7 @@ class Scheduler:
             self._run.halt_cancelled()
         elif (outage := self._run.delivery._outage()) is not None:
             self.flush = outage
-        elif not ((self._queued or self._run.undos.must_precede_functions) and self._flush()):
+        elif not ((self._journal.queued or self._journal.must_precede_functions) and self._flush()):
             self._startable = (
                 [] if calls is self._startable else [each for each in self._startable if each not in calls]
             )
@@ -281,11 +229,11 @@ class Scheduler:
             if arrival != expected:
                 heappush(self._arrived, (arrival, number, call))
                 continue
-            if call.needs_order or len(self.blocked) > 1 or call.branch is not None:
+            if call.needs_order or len(self._run.blocked) > 1 or call.branch is not None:
                 call.order = self._run.history.next_order()
-                self.enqueue(call.observe())
+                self._journal.enqueue(call.observe())
             else:
-                self._run.undos.depend_on(call.unrecorded())
+                self._journal.depend_on(call.unrecorded())
             if call.takes_message:
                 self._taking = True
                 heappush(self._ordered, (call.order, number, call))
@@ -299,10 +247,10 @@ class Scheduler:
         # A working branch may be waiting for a lock that encloses a step which a cancellation holds back.
         if self._running or (not self._startable and self._has_working_branch()):
             return False
-        if not (calls := [call for call in self.blocked if not call.is_passed_over]):
+        if not (calls := [call for call in self._run.blocked if not call.is_passed_over]):
             return False
         if self._run.history.rollback is not None:
-            self.resume(calls[0], self._run.undos.interruption(calls[0]))
+            self._run.interrupt_for_rollback(calls[0])
         elif not self.may_pause and all(call.is_pause for call in calls):
             return False
         elif not self._flush():
@@ -315,7 +263,7 @@ class Scheduler:
 
     def _flush(self) -> bool:
         """Sends one request with unsent records. Returns False if there are none."""
-        if not (records := self.take_records()):
+        if not (records := self._journal.take_records()):
             return False
         self.flush, self.flushed_name = self._run.send(records), records[-1].name
         return True

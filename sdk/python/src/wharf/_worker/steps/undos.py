@@ -5,29 +5,22 @@ runs from the top, and gets its recorded outcomes, but every other call raises `
 `Undos.roll_back` runs them, newest first.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
-from typing import TYPE_CHECKING
 
 from ... import proto
 from .. import step_errors
-from ..exceptions import PermanentFailure, Suspended, pause_request, rollback_cause
+from ..exceptions import PermanentFailure, pause_request, rollback_cause
 from ..reply import Reply
-from .calls import Call, inside
+from .calls import Call, current_branch, inside
 from .functions import FunctionCall, RetryPolicy
-from .races import current_branch
-
-if TYPE_CHECKING:
-    from .run import Run
+from .scheduler import Scheduler
+from .state import RunState
 
 MAX_UNDOS = 8192
-MAX_CANCELLED_CALLS = 2048
-"""Ends a replay whose loop catches `Cancelled`."""
 MAX_LOGGED_NAMES = 10
 
 log = logging.getLogger("wharf")
@@ -39,9 +32,9 @@ class Undo(FunctionCall):
     record: proto.StepRecord | None = None
 
     def __init__(
-        self, run: Run, name: str, own_name: str, function: Callable[[], object], policy: RetryPolicy | None
+        self, run: RunState, name: str, own_name: str, function: Callable[[], object], policy: RetryPolicy | None
     ) -> None:
-        self.run, self.function, self._policy = run, function, policy
+        self.run, self.history, self.function, self._policy = run, run.history, function, policy
         self.given_name, self.own_name = name, own_name
         """They differ if the loser of a race has registered it late."""
         self.context = copy_context()
@@ -83,7 +76,7 @@ class Undo(FunctionCall):
                 return
             if record.status == proto.Step.COMPLETED:
                 record.order = run.history.next_order()
-            yield (sent := run.send((*run.undos.take_unsent(), record)))
+            yield (sent := run.send((*run.journal.take_unsent(), record)))
             run.confirm(self.name, sent)
         if run.is_active and self._error is not None:
             run.halt(run.final(self._error) if self._is_exhausted() else self._error)
@@ -104,37 +97,14 @@ class Undo(FunctionCall):
 
 
 class Undos:
-    MAX_PER_REQUEST = 500
-
-    def __init__(self, run: Run) -> None:
-        self._run = run
+    def __init__(self, run: RunState, scheduler: Scheduler) -> None:
+        self._run, self._scheduler = run, scheduler
         self._registered: list[Undo] = []
         self._borrowed: dict[str, Undo] = {}
         """By name, the late undos that have taken a stored one for their own."""
-        self.unsent: list[proto.StepRecord] = []
-        self._has_stored = bool(run.history.undos)
         self._count = len(run.history.undos)
-        self.cancelled_calls = 0
-        self.cancelled: dict[str, Call] = {}
-        """The calls that have raised `Cancelled`, by name."""
         self.is_collecting = run.history.rollback is not None
         self._early_failure: Exception | None = None
-
-    @property
-    def exist(self) -> bool:
-        return bool(self._registered or self._run.history.undos)
-
-    @property
-    def has_unsent(self) -> bool:
-        return bool(self.unsent) and self.exist
-
-    @property
-    def must_precede_functions(self) -> bool:
-        """Until the cluster knows of an undo, it can cancel the package without a rollback.
-
-        Later ones go with the next step's record, unless they are too many for that request.
-        """
-        return self.has_unsent and (not self._has_stored or len(self.unsent) > self.MAX_PER_REQUEST)
 
     def register(self, name: str, function: Callable[[], object], policy: RetryPolicy | None) -> None:
         """A late undo may be stored under its plain name, if an earlier run has reached it before the loss.
@@ -156,6 +126,7 @@ class Undos:
                 self._store(borrower)
             self._store(undo)
             self._registered.append(undo)
+            run.journal.has_undos = True
 
     def key_name(self, name: str) -> str:
         """The name from which the caller's idempotency key is derived. That of a recorded step never changes."""
@@ -175,7 +146,7 @@ class Undos:
     def _store(self, undo: Undo) -> None:
         if not undo.stored.undo:
             self._count_new(undo.name)
-            self.unsent.append(proto.StepRecord(name=undo.name, observation={"undo": True}))
+            self._run.journal.unsent.append(proto.StepRecord(name=undo.name, observation={"undo": True}))
 
     def _count_new(self, name: str) -> None:
         """In a rollback, the limit only ends the replay, so that the earlier undos run."""
@@ -187,31 +158,10 @@ class Undos:
             raise PermanentFailure(problem, code="STEP_LIMIT")
         self._count += 1
 
-    def depend_on(self, records: Iterable[proto.StepRecord]) -> None:
-        """Takes records that only a rollback needs. They are sent if the handler has an undo."""
-        self.unsent += records
-
-    def take_unsent(self) -> list[proto.StepRecord]:
-        """Returns the records to put at the start of the next request."""
-        if not self.has_unsent:
-            return []
-        records, self.unsent = self.unsent[: self.MAX_PER_REQUEST], self.unsent[self.MAX_PER_REQUEST :]
-        self._has_stored |= not self.unsent
-        return records
-
-    def interruption(self, call: Call) -> BaseException:
-        """What a call without an outcome raises while the undos are collected."""
-        self.cancelled_calls += 1
-        self.note_cancelled(call)
-        return call.cancellation() if self.cancelled_calls <= MAX_CANCELLED_CALLS else Suspended()
-
-    def note_cancelled(self, call: Call) -> None:
-        self.cancelled.setdefault(call.name, call)
-
     def note_ending(self, error: BaseException | None) -> None:
         """An error that no `Cancelled` can have caused may be temporary, so it does not show that an undo is gone."""
         if isinstance(error, Exception) and rollback_cause(error) is None and pause_request(error) is None:
-            self._early_failure = None if self.cancelled else error
+            self._early_failure = None if self._run.cancelled else error
 
     def missing(self) -> list[str]:
         """The stored undos that have neither run nor been registered again."""
@@ -225,7 +175,7 @@ class Undos:
         if run.is_active and (missing := self.missing()):
             run.halt(self._early_failure or self._missing_failure(missing[0], error))
         if run.is_active:  # An undo that is not stored could be skipped by a later run.
-            yield from run.commit()
+            yield from self._scheduler.commit()
         for undo in self._registered[::-1]:
             if run.is_active and undo.stored.status != proto.Step.COMPLETED:
                 yield from undo.perform()
@@ -235,7 +185,7 @@ class Undos:
 
     def _unrecorded(self) -> list[Call]:
         """The cancelled calls that no earlier run has started."""
-        return [call for name, call in self.cancelled.items() if name not in self._run.history.steps]
+        return [call for name, call in self._run.cancelled.items() if name not in self._run.history.steps]
 
     def _missing_failure(self, undo: str, error: BaseException | None) -> PermanentFailure:
         ended = "returned" if error is None else f"raised {type(error).__name__}"

@@ -11,7 +11,7 @@ from ...types import NewPackage, PackageOptions
 from ..exceptions import CANCEL_REQUESTED, Cancelled, ChildFailed, ChildTimeout, MessageTimeout, SignalTimeout
 from .calls import Call
 from .history import Arrival
-from .run import MAX_REQUEST_BYTES, Run
+from .state import MAX_REQUEST_BYTES, RunState
 
 MAX_STEPS = 2048
 
@@ -28,8 +28,8 @@ def _wait(name: str, timeout: Duration | None, **target: object) -> proto.Wait:
 class _Wait(Call):
     """A call that has an outcome once all of its steps have finished. Only `call_all` has several."""
 
-    def __init__(self, run: Run, names: list[str], type: int) -> None:
-        self.run, self.name = run, names[0]
+    def __init__(self, run: RunState, names: list[str], type: int) -> None:
+        self.run, self.history, self.name = run, run.history, names[0]
         recorded = [step for name in names if (step := run.claim(name, type)) is not None]
         self._pending = [step for step in recorded if step.status == proto.Step.PENDING]
         self._finished = [step for step in recorded if step.status != proto.Step.PENDING]
@@ -41,18 +41,18 @@ class _Wait(Call):
             self.order, self.needs_order = max(step.order for step in recorded), bool(self._failed)
 
     def arrival(self) -> Arrival | None:
-        return max(map(self.run.history.arrival, self._finished)) if self._has_finished else None
+        return max(map(self.history.arrival, self._finished)) if self._has_finished else None
 
     def observe(self) -> list[proto.StepRecord]:
         return [self._observation(step.name, seen=True) for step in self._failed or self._finished[-1:]]
 
     def _arrival_in_time(self, entry: proto.Step) -> Arrival | None:
         """A rollback reads no further signal or message."""
-        arrival = self.run.history.arrival(entry)
+        arrival = self.history.arrival(entry)
         if self._has_finished:
             return arrival
         late = any(step.HasField("due_time") and arrival.time > step.due_time.ToNanoseconds() for step in self._pending)
-        return None if late or self.run.history.rollback else arrival._replace(is_unawaited=not self._pending)
+        return None if late or self.history.rollback else arrival._replace(is_unawaited=not self._pending)
 
     def _check_cancellation(self) -> None:
         if any(step.error_code == CANCEL_REQUESTED for step in self._failed):
@@ -60,11 +60,11 @@ class _Wait(Call):
 
     def _fail(self, error: Exception) -> Exception:
         records = [self._observation(step.name, handled=True) for step in self._failed if not step.handled]
-        return self._report(self.run.final(error), records, of_function=False)
+        return self.run.report(self, self.run.final(error), records, of_function=False)
 
 
 class Sleep(_Wait):
-    def __init__(self, run: Run, name: str, **target: object) -> None:
+    def __init__(self, run: RunState, name: str, **target: object) -> None:
         super().__init__(run, [name], proto.Step.SLEEP)
         if not self._has_finished:
             self.waits = [_wait(name, None, **target)]
@@ -74,7 +74,7 @@ class Sleep(_Wait):
 
 
 class Signal(_Wait):
-    def __init__(self, run: Run, signal: str, timeout: Duration | None, name: str | None) -> None:
+    def __init__(self, run: RunState, signal: str, timeout: Duration | None, name: str | None) -> None:
         super().__init__(run, [signal if name is None else name], proto.Step.WAIT)
         run.check_name(signal, "signal")
         self._signal = self._finished[0].signal if self._has_finished else signal
@@ -83,7 +83,7 @@ class Signal(_Wait):
             self.needs_order = bool(self._pending)  # Its timer could otherwise still fail the step.
 
     def arrival(self) -> Arrival | None:
-        entry = self.run.history.signals.get(self._signal)
+        entry = self.history.signals.get(self._signal)
         return super().arrival() if entry is None or self._failed else self._arrival_in_time(entry)
 
     def observe(self) -> list[proto.StepRecord]:
@@ -93,20 +93,20 @@ class Signal(_Wait):
         return [] if self._has_finished else self.observe()
 
     def has_news(self) -> bool:
-        history = self.run.history
+        history = self.history
         return history.news is not None and self._signal in history.news.signals and self._signal not in history.signals
 
     def result(self) -> Any:
         self._check_cancellation()
         if self._failed:
             raise self._fail(SignalTimeout(f"signal {self._signal!r} did not arrive in time", signal=self._signal))
-        self.run.history.read_signals.add(self._signal)
-        entry = self.run.history.signals[self._signal]
+        self.history.read_signals.add(self._signal)
+        entry = self.history.signals[self._signal]
         return _encoding.decode(entry.value, entry.content_type)
 
 
 class Receive(_Wait):
-    def __init__(self, run: Run, name: str, message: str, timeout: Duration | None) -> None:
+    def __init__(self, run: RunState, name: str, message: str, timeout: Duration | None) -> None:
         super().__init__(run, [name], proto.Step.RECEIVE)
         run.check_name(message, "message")
         self._message = message
@@ -117,17 +117,17 @@ class Receive(_Wait):
     def arrival(self) -> Arrival | None:
         if self._has_finished:
             return super().arrival()
-        unread = self.run.history.messages.get(self._message)
-        return self._arrival_in_time(unread[0]) if unread and not self.run.history.cancelling else None
+        unread = self.history.messages.get(self._message)
+        return self._arrival_in_time(unread[0]) if unread and not self.history.cancelling else None
 
     def observe(self) -> list[proto.StepRecord]:
         if self._has_finished:
             return super().observe()
-        self._finished = [self.run.history.messages[self._message].popleft()]
+        self._finished = [self.history.messages[self._message].popleft()]
         return [self._observation(self.name, message=self._message)]
 
     def has_news(self) -> bool:
-        history = self.run.history
+        history = self.history
         is_reported = history.news is not None and self._message in history.news.messages
         return is_reported and not (self._finished or history.messages.get(self._message))
 
@@ -140,7 +140,7 @@ class Receive(_Wait):
 
 class Children(_Wait):
     def __init__(
-        self, run: Run, packages: Mapping[str, NewPackage], timeout: Duration | None, return_exceptions: bool
+        self, run: RunState, packages: Mapping[str, NewPackage], timeout: Duration | None, return_exceptions: bool
     ) -> None:
         super().__init__(run, list(packages), proto.Step.CALL)
         if len(packages) > MAX_STEPS:
@@ -195,7 +195,12 @@ class Children(_Wait):
 
 
 def call(
-    run: Run, name: str, target: str | NewPackage, payload: object, timeout: Duration | None, options: PackageOptions
+    run: RunState,
+    name: str,
+    target: str | NewPackage,
+    payload: object,
+    timeout: Duration | None,
+    options: PackageOptions,
 ) -> Children:
     if isinstance(target, str):
         target = NewPackage(target, payload, **options)
@@ -205,7 +210,7 @@ def call(
 
 
 def call_all(
-    run: Run, name: str, packages: Iterable[NewPackage], timeout: Duration | None, return_exceptions: bool
+    run: RunState, name: str, packages: Iterable[NewPackage], timeout: Duration | None, return_exceptions: bool
 ) -> Children | None:
     """Returns None if there is nothing to wait for."""
     run.check_name(name, "step")
