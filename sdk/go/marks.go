@@ -15,7 +15,7 @@ import (
 const (
 	// marksLabel holds a JSON object with what the payload cannot say. The entry "nanoseconds" lists Go's durations, and
 	// "defaults" the parameters that a Python caller has omitted and whose defaults are not zero. The SDKs share this label
-	// because deduplication ignores it, so a submit stays a duplicate of one by an older release.
+	// because deduplication ignores it: a submit is a duplicate of a stored job with or without the marks.
 	marksLabel    = "task.zones"
 	maxLabelBytes = 1024
 )

@@ -37,13 +37,7 @@ func (q *queues) subscribe(hello *wharfv1.Hello, all []*wharfv1.QueueKinds) {
 		clear(q.missing)
 		existing = all
 	}
-	if slices.ContainsFunc(existing, func(s *wharfv1.QueueKinds) bool { return !slices.Equal(s.Kinds, existing[0].Kinds) }) {
-		hello.Subscriptions = existing
-		return
-	}
-	for _, s := range existing { // Every version of the server accepts this form.
-		hello.Queues, hello.Kinds = append(hello.Queues, s.Queue), s.Kinds
-	}
+	hello.Subscriptions = existing
 }
 
 func (q *queues) welcome(all []*wharfv1.QueueKinds) {

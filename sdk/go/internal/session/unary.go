@@ -92,9 +92,7 @@ func (l *lease) sendOutcome(ctx context.Context, o attempt.Outcome) (what string
 		return "ContinueAs", 0, err
 	case o.RollBack != nil:
 		o.RollBack.Held = held
-		if _, err = wharfv1.NewRollbackServiceClient(conn).StartRollback(ctx, o.RollBack); fault.HasCode(err, codes.Unimplemented) {
-			return "RollBack, which needs machine version 8,", 0, err
-		}
+		_, err = wharfv1.NewRollbackServiceClient(conn).StartRollback(ctx, o.RollBack)
 		return "RollBack", 0, err
 	}
 	o.Pause.Queue, o.Pause.Id, o.Pause.Fence = held.Queue, held.Id, held.Fence

@@ -1,19 +1,15 @@
 package steps
 
 import (
-	"fmt"
 	"slices"
-	"sync"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"wharf.example/wharf/internal/attempt"
-	"wharf.example/wharf/internal/fault"
 	"wharf.example/wharf/wharfv1"
 )
 
-// Records are queued until something depends on them. Apart from send, the functions in this file need Run.mu.
+// Records are queued until something depends on them. The functions in this file need Run.mu.
 
 func observation(name string, what *wharfv1.Observation) *wharfv1.StepRecord {
 	return &wharfv1.StepRecord{Name: name, Observation: what}
@@ -92,11 +88,11 @@ func (r *Run) write() {
 }
 
 func (r *Run) writeQueued() {
-	records, concurrent := r.queued, len(r.branches) > 0
+	records := r.queued
 	r.queued, r.writing = nil, true
 	r.hasStoredUndo = r.hasStoredUndo || slices.ContainsFunc(records, registersUndo)
 	r.goroutines.Go(func() {
-		updates, err := r.send(records, concurrent)
+		updates, err := r.job.Lease.Record(r.leaseCtx, records)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if err != nil {
@@ -117,40 +113,12 @@ func (r *Run) flush() error {
 	if r.rejection != nil || len(r.queued) == 0 {
 		return r.rejection
 	}
-	if _, err := r.send(r.queued, len(r.branches) > 0); err != nil {
+	if _, err := r.job.Lease.Record(r.leaseCtx, r.queued); err != nil {
 		return rejected(r.queued, err)
 	}
 	return nil
 }
 
 func rejected(records []*wharfv1.StepRecord, err error) error {
-	if i := slices.IndexFunc(records, registersUndo); i >= 0 && isUnsupported(err) {
-		return attempt.Rejected(fmt.Sprintf("undo %q, which needs machine version 8,", records[i].Name), err)
-	}
 	return attempt.Rejected("the record of step "+records[len(records)-1].Name, err)
-}
-
-func isUnsupported(err error) bool {
-	return fault.HasCode(err, codes.InvalidArgument) || fault.Is(err, fault.VersionTooLow)
-}
-
-var versionWarning sync.Once
-
-// send commits records. A cluster below machine version 7 refuses observations, without which it can run all but races,
-// messages and undos.
-func (r *Run) send(records []*wharfv1.StepRecord, concurrent bool) (attempt.Updates, error) {
-	updates, err := r.job.Lease.Record(r.leaseCtx, records)
-	if !isUnsupported(err) || slices.ContainsFunc(records, registersUndo) {
-		return updates, err
-	}
-	required := slices.DeleteFunc(slices.Clone(records), func(record *wharfv1.StepRecord) bool {
-		return record.Observation != nil && record.Observation.GetMessage() == ""
-	})
-	if len(required) == len(records) {
-		return updates, err
-	}
-	if concurrent {
-		versionWarning.Do(func() { r.logger().Warn("races between steps need machine version 7; upgrade the cluster") })
-	}
-	return r.job.Lease.Record(r.leaseCtx, required)
 }

@@ -7,10 +7,7 @@ import (
 	"log/slog"
 	"testing"
 
-	"google.golang.org/grpc/codes"
-
 	"wharf.example/wharf/internal/attempt"
-	"wharf.example/wharf/internal/fault"
 	"wharf.example/wharf/wharfv1"
 )
 
@@ -105,15 +102,6 @@ func TestAnInterruptedHandlerNeitherStartsNorChecksARollback(t *testing.T) {
 		run, ctx := Start(t.Context(), stopping, attempt.Job{Delivery: &wharfv1.Delivery{Steps: stored}}, slog.Default)
 		_, err := run.Close(Handle(ctx, returns(errRollBack)))
 		expect(t, describe(err), "fail ")
-	}
-}
-
-func TestAnOlderClusterFailsTheAttemptInsteadOfLosingAnUndo(t *testing.T) {
-	for _, rest := range []code{step("a"), signal("x")} {
-		cluster := &oldCluster{refusal: fault.New(codes.InvalidArgument, "BAD_FIELD", "no action")}
-		run, ctx := Start(t.Context(), t.Context(), attempt.Job{Delivery: &wharfv1.Delivery{}, Lease: cluster}, slog.Default)
-		_, err := run.Close(seq(undo("u"), rest)(ctx))
-		expect(t, attempt.OutcomeOf(err).Fail.GetMessage(), `undo "u", which needs machine version 8, was rejected: `+cluster.refusal.Error())
 	}
 }
 

@@ -95,7 +95,7 @@ public final class JobHandle {
 
     /**
      * Returns the state that the existing job had when a {@link #duplicate} was submitted. If it is CANCELLED or EXPIRED, the job
-     * will not run. It is empty for a new job, and if the cluster is older than 0.6.0.
+     * will not run. It is empty for a new job.
      */
     public Optional<State> duplicateState() {
         return Optional.of(duplicateState).filter(state -> state != State.STATE_UNSPECIFIED);

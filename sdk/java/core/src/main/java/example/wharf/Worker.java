@@ -160,7 +160,7 @@ public final class Worker implements AutoCloseable {
         private final List<Schedule> recurring = new ArrayList<>();
         private final Map<String, Integer> ownConcurrency = new HashMap<>();
         private final Map<String, String> labels = new HashMap<>();
-        /** By queue. A class that inherits its kind had none before version 0.5, and such jobs can still be queued. */
+        /** By queue. Stored jobs of a class that inherits its kind can be without a kind. */
         private final Map<String, Route> withoutKind = new HashMap<>();
 
         private Consumer<String> stepCheck = step -> {};
