@@ -3,22 +3,32 @@
  *
  * The application's own levels, formats and redaction have then been applied, whichever library it logs with. Loggers
  * keep references to the standard streams, so this wraps `write` on those objects and does not replace them. Nothing is
- * wrapped until a queue asks for a log.
+ * wrapped or hooked until a queue asks for a log.
+ *
+ * Node.js runs the callbacks of a socket, a file or an interval in the context of the code that created it. That job
+ * may only have been the first to need a connection that all jobs share, so such callbacks, and the work that they
+ * start, belong to no job. A handler that awaits their result continues in its own context.
  */
 
-import { AsyncLocalStorage } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource, createHook, executionAsyncResource } from "node:async_hooks";
 import { Writable } from "node:stream";
 import type { LogTail } from "./log-tail";
 
+/** The types of async resources that only defer one call. */
+const DEFERRALS = new Set(["TickObject", "Immediate", "Timeout"]);
+
 const current = new AsyncLocalStorage<LogTail | undefined>();
-let isWrapped = false;
+let isInstalled = false;
 /** An application can make one standard stream pass its text on to the other. */
 let isWriting = false;
 
 /** Sends the output of `body`, and of the asynchronous work that it starts, to this log. */
 export function captured<T>(log: LogTail, body: () => T): T {
-  if (!isWrapped) [process.stdout, process.stderr].forEach(wrap);
-  isWrapped = true;
+  if (!isInstalled) {
+    [process.stdout, process.stderr].forEach(wrap);
+    detachSharedCallbacks();
+  }
+  isInstalled = true;
   return current.run(log, body);
 }
 
@@ -42,6 +52,25 @@ export function jobLogStream(): Writable {
       done(); // at once, because a buffered write would continue in another job's context
     },
   });
+}
+
+/** Lets the log pass only through promises, deferred calls and functions that were explicitly bound to a context. */
+function detachSharedCallbacks(): void {
+  const deferred = new WeakSet<object>();
+  createHook({
+    trackPromises: false,
+    init(_id, type, _trigger, resource: { _repeat?: number | null }) {
+      // An interval is a `Timeout` too, and no public property tells them apart.
+      if (DEFERRALS.has(type) && !resource._repeat && current.getStore()) deferred.add(resource);
+    },
+    before() {
+      if (!current.getStore()) return;
+      const resource = executionAsyncResource();
+      // An `AsyncResource` has its own context, which it enters only after this hook.
+      if (resource instanceof AsyncResource || deferred.delete(resource)) return;
+      current.enterWith(undefined); // until the callback returns
+    },
+  }).enable();
 }
 
 function wrap(stream: NodeJS.WriteStream): void {
