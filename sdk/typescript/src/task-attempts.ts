@@ -21,10 +21,10 @@ export function mayRun(pkg: Delivery, limit: number | undefined, log: (text: str
   if (!limit) return true;
   const { excusedAttempts, inheritsMaxAttempts, steps } = pkg.message;
   const last = excusedAttempts + limit;
-  const warn = (reason: string) =>
-    log(`the maxAttempts of task ${pkg.kind} does not apply to package ${pkg.queue}/${pkg.id}: ${reason}`);
   if (!inheritsMaxAttempts) {
-    if (pkg.attempt === last + 1 && last < pkg.maxAttempts) warn("it has its own, or the cluster is older than 0.3");
+    if (pkg.attempt === last + 1 && last < pkg.maxAttempts) {
+      log(`the maxAttempts of task ${pkg.kind} does not apply to package ${pkg.queue}/${pkg.id}: it has its own`);
+    }
     return true;
   }
   // The clean-up of a graceful cancellation must run, and has its own deadline. A rollback needs its replay.

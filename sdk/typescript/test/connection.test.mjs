@@ -115,18 +115,11 @@ for (const first of ["refuses connections", "accepts connections but does not se
   });
 }
 
-test("a node without selections gets no other request", async (t) => {
+test("an unimplemented method asks for an upgrade, and causes no other request", async (t) => {
   const paths = [];
   const addr = await mock(t, (headers) => (paths.push(headers[":path"]), { "grpc-status": 12 }));
   await assert.rejects(new Client({ addr }).purgeMatching({ queue: "q", kind: "a" }), /upgrade all nodes/);
   assert.deepEqual(paths, ["/wharf.v1.SelectionService/ChangePackages"]);
-});
-
-test("limits of kinds are not sent to a release that would ignore them", async (t) => {
-  const addr = await mock(t, (headers) => ({ "grpc-status": headers[":path"].includes("GroupService") ? 12 : 6 }));
-  const client = new Client({ addr });
-  t.after(() => client.close());
-  await assert.rejects(client.createQueue("q", { kindConcurrency: { export: 2 } }), { code: "UNIMPLEMENTED" });
 });
 
 test("after a GOAWAY, a call waits for a peer that is alive, and not for one that is silent", async (t) => {

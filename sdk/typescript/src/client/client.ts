@@ -1,6 +1,6 @@
 import { positive, resolveConfig } from "../config";
 import { encodeContent, toBytes } from "../content";
-import { clientError, createError, NotFoundError, type WharfError } from "../errors";
+import { clientError, createError, NotFoundError } from "../errors";
 import type * as proto from "../generated/proto";
 import type { Rpcs, UnaryRpcs } from "../generated/proto";
 import { encodePackage, newId, required, toPackage, type Package } from "../package";
@@ -563,12 +563,6 @@ export class Client {
   /** Creates a queue, or returns it if it has the same settings. An empty name creates a private queue. */
   async createQueue(name: string, settings: QueueSettings = {}, options?: CallOptions): Promise<Queue> {
     const request = { ...options, name, settings: toSettings(settings) };
-    if (Object.keys({ ...settings.kindConcurrency, ...settings.groups }).length > 0) {
-      // A release without this call would silently ignore the limits.
-      await this.listGroups(name, { ...options, limit: 1 }).catch((error: WharfError) => {
-        if (!["NOT_FOUND", "PERMISSION_DENIED", "INVALID_ARGUMENT"].includes(error.code)) throw error;
-      });
-    }
     return toQueue(await this.#call("QueueService/CreateQueue", request, IDEMPOTENT));
   }
 

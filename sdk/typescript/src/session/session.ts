@@ -17,7 +17,7 @@ import type { MissingQueues } from "./missing";
 import { isolate, type Level, type Notify, type Settings, type Settlement } from "./protocol";
 import { SealPoll } from "./seal";
 import { Spread } from "./spread";
-import { helloFields, splitByKinds, type Subscription } from "./subscriptions";
+import type { Subscription } from "./subscriptions";
 import type { Tickets } from "./tickets";
 
 const DEFAULT_MAX_IN_FLIGHT_BYTES = 16 << 20;
@@ -34,15 +34,7 @@ const LINK_SILENCE_MS = 10_000;
 const SLOW_LINK_SILENCE_MS = 180_000;
 /** Prefetched packages start only this soon after a response. An unanswered `Recall` revokes them in 1 second. */
 const FRESH_MS = 750;
-/** A new cluster reports `VERSION_TOO_LOW` only briefly, and the fallback to several sessions is permanent. */
-const VERSION_WAIT_MS = 3_000;
 const FATAL = new Set(["INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"]);
-
-/** Whether the cluster may be too old for `Hello.subscriptions`. Such a cluster ignores `application`. */
-function refusesSubscriptions({ reason, violations }: WharfError): boolean {
-  if (violations.some(({ field }) => field.startsWith("hello.application."))) return false;
-  return reason === "BAD_FIELD" || reason === "VERSION_TOO_LOW";
-}
 
 /** What the sessions of one worker share. */
 export interface SessionContext {
@@ -56,7 +48,6 @@ export interface SessionContext {
   readonly loggedNotices: Set<string>;
   /** One of the sessions has received a `Welcome`. */
   hadSession: boolean;
-  addSession(subscription: Subscription): void;
   /** How many more batches could run now. */
   spareSlots(): number;
   /** Asks for `flush` to be called soon. */
@@ -105,10 +96,9 @@ export class Session {
   #contactAt = 0;
   #progressAt = 0;
   #warnAt = 0;
-  #refusedAt: number | undefined;
 
   constructor(
-    private subscription: Subscription,
+    private readonly subscription: Subscription,
     private readonly context: SessionContext,
     readonly batch?: { size: number; wait: number; flush: () => void },
   ) {
@@ -268,7 +258,7 @@ export class Session {
       hello: {
         worker: name,
         session: this.#id,
-        ...helloFields(this.#subscribed),
+        subscriptions: this.#subscribed,
         labels,
         application,
         maxInFlight: this.#credit.value,
@@ -399,9 +389,6 @@ export class Session {
     if (attached && !FATAL.has(error.code)) {
       this.#log("info", `disconnected: ${error.message}`);
       if (performance.now() - this.#heardAt > LINK_SILENCE_MS / 2) this.#linkSilence = SLOW_LINK_SILENCE_MS;
-    } else if (!attached && refusesSubscriptions(error) && helloFields(this.#subscribed).subscriptions) {
-      this.#refusedAt ??= performance.now();
-      if (error.reason === "BAD_FIELD" || performance.now() - this.#refusedAt >= VERSION_WAIT_MS) return this.#split();
     } else if (
       error.reason === "QUEUE_NOT_FOUND" &&
       this.#subscribed.some(({ queue }) => queue === error.metadata.queue)
@@ -418,13 +405,6 @@ export class Session {
       this.#reconnect = undefined;
       this.context.changed();
     }, pause);
-  }
-
-  #split(): void {
-    const groups = splitByKinds(this.subscription);
-    this.#log("info", `the cluster does not accept kinds per queue; using ${groups.length} sessions`);
-    this.subscription = groups.shift()!;
-    for (const group of groups) this.context.addSession(group);
   }
 
   #isFatal(error: WharfError, addr: string): boolean {

@@ -28,11 +28,7 @@ interface Entry {
 
 export class StepCalls {
   readonly #queued: Entry[] = [];
-  /** The entries with observations. An older cluster may reject their whole request, so they share none with others. */
-  readonly #observing: Entry[] = [];
   #requests = 0;
-  /** Once the cluster's version has stayed too low for an observation, later ones do not wait for it. */
-  #observationWait = VERSION_WAIT_MS;
 
   /** `changed` asks for `flush` to be called soon. */
   constructor(
@@ -41,17 +37,13 @@ export class StepCalls {
   ) {}
 
   record(held: Held, records: StepRecord[]): Promise<Receipt> {
-    const observes = records.some(({ observation }) => observation);
-    const call = (): Promise<Receipt> =>
-      new Promise((resolve, reject) => {
-        (observes ? this.#observing : this.#queued).push({ held, records, resolve, reject });
-        this.changed();
-      });
-    if (!observes) return persist(call);
-    return persist(call, this.#observationWait).catch((error: WharfError) => {
-      if (error.reason === "VERSION_TOO_LOW") this.#observationWait = 0;
-      throw error;
-    });
+    return persist(
+      () =>
+        new Promise((resolve, reject) => {
+          this.#queued.push({ held, records, resolve, reject });
+          this.changed();
+        }),
+    );
   }
 
   suspend(held: Held, suspension: Suspension, signal: AbortSignal): Promise<unknown> {
@@ -78,9 +70,7 @@ export class StepCalls {
   }
 
   flush(): void {
-    while (this.#queued.length + this.#observing.length > 0 && this.#requests < MAX_REQUESTS) {
-      for (const queue of [this.#observing, this.#queued]) if (queue.length > 0) void this.#send(takeBatch(queue));
-    }
+    while (this.#queued.length > 0 && this.#requests < MAX_REQUESTS) void this.#send(takeBatch(this.#queued));
   }
 
   async #send(batch: Entry[]): Promise<void> {
@@ -117,21 +107,21 @@ function takeBatch(queue: Entry[]): Entry[] {
   return queue.splice(0, entries);
 }
 
-async function persist<T>(call: () => Promise<T>, versionWait = VERSION_WAIT_MS): Promise<T> {
+async function persist<T>(call: () => Promise<T>): Promise<T> {
   for (const backoff = new Backoff(); ;) {
     try {
       return await call();
     } catch (caught) {
       const error = caught as WharfError;
-      if (backoff.elapsed >= retryLimit(error, versionWait)) throw error;
+      if (backoff.elapsed >= retryLimit(error)) throw error;
       await sleep(backoff.next(error.retryAfter));
     }
   }
 }
 
 /** For how many milliseconds a call that fails with this error is repeated. */
-function retryLimit(error: WharfError, versionWait: number): number {
-  if (error.reason === "VERSION_TOO_LOW") return versionWait;
+function retryLimit(error: WharfError): number {
+  if (error.reason === "VERSION_TOO_LOW") return VERSION_WAIT_MS;
   if (isTransient(error)) return Infinity;
   return TEMPORARY.has(error.code) ? REFUSAL_WAIT_MS : 0;
 }

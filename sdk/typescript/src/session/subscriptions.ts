@@ -1,6 +1,6 @@
 /** Expresses a worker's queues and kinds in as few sessions as the protocol allows. */
 
-import type { HelloInit, QueueKinds } from "../generated/proto";
+import type { QueueKinds } from "../generated/proto";
 import { MAX_SUBSCRIPTIONS } from "../limits";
 
 /** What one session takes. A queue without kinds means all kinds. */
@@ -23,20 +23,4 @@ export function splitBySize(subscription: Subscription): Subscription[] {
     }
   }
   return sessions;
-}
-
-/** Groups the queues that have the same kinds. A cluster without `Hello.subscriptions` needs a session for each group. */
-export function splitByKinds(subscription: Subscription): Subscription[] {
-  const groups = new Map<string, Subscription>();
-  for (const entry of subscription) {
-    const key = JSON.stringify(entry.kinds);
-    groups.set(key, [...(groups.get(key) ?? []), entry]);
-  }
-  return [...groups.values()];
-}
-
-/** Prefers the form that every server version accepts. */
-export function helloFields(subscription: Subscription): HelloInit {
-  if (splitByKinds(subscription).length > 1) return { subscriptions: subscription };
-  return { queues: subscription.map(({ queue }) => queue), kinds: subscription[0]?.kinds };
 }

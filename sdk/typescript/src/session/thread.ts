@@ -13,7 +13,6 @@ import { ProgressSender } from "./progress";
 import { ALL_SLOTS, type Command, type Notice, type Settings, type Suspension, type ThreadData } from "./protocol";
 import { Session, type SessionContext } from "./session";
 import { StepCalls } from "./steps";
-import type { Subscription } from "./subscriptions";
 import { Tickets } from "./tickets";
 import { Turns } from "./turns";
 
@@ -55,7 +54,7 @@ class ConnectionThread implements SessionContext {
     this.settings = data.settings;
     this.tickets = new Tickets(data.tickets);
     this.#turns = new Turns(this.#sessions, data.settings.concurrency, data.runningBatches);
-    for (const subscription of data.subscriptions) this.addSession(subscription);
+    for (const subscription of data.subscriptions) this.#sessions.push(new Session(subscription, this));
     this.#batchSessions = data.batches.map(({ queue, kind, size, wait }, batch) => {
       const flush = (): void => this.notify({ type: "flush", batch });
       return new Session([{ queue, kinds: kind === undefined ? [] : [kind] }], this, { size, wait, flush });
@@ -65,10 +64,6 @@ class ConnectionThread implements SessionContext {
 
   spareSlots(): number {
     return this.#turns.spareSlots();
-  }
-
-  addSession(subscription: Subscription): void {
-    this.#sessions.push(new Session(subscription, this));
   }
 
   async start(): Promise<void> {

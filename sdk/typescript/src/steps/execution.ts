@@ -29,6 +29,7 @@ export interface StepsOwner extends JournalOwner {
   readonly delivery: { queue: string; group: string };
   readonly hasChildren: boolean;
   isCancelled(): boolean;
+  warn(message: string): void;
   /** Whether the task's options allow another attempt after this error. */
   mayRetry(error: unknown, isStep: boolean): boolean;
   abort(reason: Error): void;

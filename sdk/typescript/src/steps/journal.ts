@@ -1,6 +1,5 @@
 /** Writes the records of one delivery. Observations are queued until something depends on them. */
 
-import { createError, type WharfError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_BATCH_ITEMS } from "../limits";
 import type { Receipt, StepRecord } from "../session/protocol";
@@ -9,10 +8,7 @@ import type { History } from "./history";
 export interface JournalOwner {
   /** Commits the records in one request. */
   record(...records: StepRecord[]): Promise<Receipt>;
-  warn(message: string): void;
 }
-
-let warnedOfVersion = false;
 
 export class Journal {
   /** True if a graceful cancellation is pending. */
@@ -103,26 +99,10 @@ export class Journal {
     this.#flushes++;
     try {
       await this.#lastFlush;
-      while (records.length > 0) {
-        const batch = records.splice(0, MAX_BATCH_ITEMS);
-        await this.#send(batch).catch((error: WharfError) => this.#sendWithoutObservations(batch, error));
-      }
+      while (records.length > 0) await this.#send(records.splice(0, MAX_BATCH_ITEMS));
     } finally {
       this.#flushes--;
     }
-  }
-
-  async #sendWithoutObservations(batch: StepRecord[], error: WharfError): Promise<void> {
-    const required = batch.filter(({ observation }) => !observation || observation.message);
-    const tooOld = error.code === "INVALID_ARGUMENT" || error.reason === "VERSION_TOO_LOW";
-    if (tooOld && batch.some(({ observation }) => observation?.undo)) {
-      const message = `undo needs machine version 8; upgrade the cluster (${error.message})`;
-      throw createError({ ...error.toJSON(), message });
-    }
-    if (!tooOld || required.length === batch.length) throw error;
-    if (required.length > 0) await this.#send(required);
-    if (!warnedOfVersion) this.owner.warn("races between steps need machine version 7; upgrade the cluster");
-    warnedOfVersion = true;
   }
 
   #send(records: StepRecord[]): Promise<void> {

@@ -21,7 +21,7 @@ import type {
   ThreadData,
 } from "../session/protocol";
 import { ALL_SLOTS } from "../session/protocol";
-import { splitByKinds, splitBySize } from "../session/subscriptions";
+import { splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
 import { acceptedFiles, credentialFile } from "../transport/credentials";
 import { decode } from "../wire/fields";
@@ -102,7 +102,7 @@ export class Runtime implements AttemptOwner {
     const { config, settings } = options;
     const subscriptions = splitBySize(handlers.subscription());
     const batches = handlers.batches.map(({ queue, kind, size, wait }) => ({ queue, kind, size, wait }));
-    const tickets = Tickets.allocate(subscriptions.flatMap(splitByKinds).length + batches.length);
+    const tickets = Tickets.allocate(subscriptions.length + batches.length);
     const { port1, port2: port } = new MessageChannel();
     const shared = { tickets, heartbeat: this.#heartbeat, runningBatches: this.#runningBatches };
     const workerData: ThreadData = { port, config, settings, subscriptions, batches, ...shared };
