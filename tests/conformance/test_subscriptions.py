@@ -1,7 +1,6 @@
 """A worker with several handlers: its sessions, its one concurrency limit, and queues that come and go."""
 
 import itertools
-import math
 import uuid
 from collections.abc import Callable
 from typing import Any
@@ -17,8 +16,6 @@ from wharf import proto
 pytestmark = [pytest.mark.needs("subscriptions"), pytest.mark.quick_for_some]
 
 Connect = Callable[..., Adapter]
-OldNode = Callable[..., tuple[str, list[proto.Hello]]]
-CODES = {"BAD_FIELD": "INVALID_ARGUMENT", "VERSION_TOO_LOW": "UNAVAILABLE"}
 HOUR = 3600
 MANY_KINDS = 70
 """More than one session can name."""
@@ -32,35 +29,24 @@ def complete(cluster: Cluster, queue: str, kind: str = "") -> None:
     assert cluster.client.submit(queue, {}, kind=kind).result(SOON) == "worker"
 
 
-@pytest.fixture
-def old_node(relay: Callable[[Callable[[Call], None]], str]) -> OldNode:
-    """Starts a relay that refuses `Hello.subscriptions`. Returns its address, and each `Hello` that it accepts."""
-
-    def start(reason: str, times: float = math.inf) -> tuple[str, list[proto.Hello]]:
-        refusals, accepted = itertools.count(), []
-
-        def intercept(call: Call) -> None:
-            if call.method == "Work":
-                hello = proto.WorkRequest.FromString(call.first_request).hello
-                if hello.subscriptions and next(refusals) < times:
-                    call.refuse(CODES[reason], reason)
-                accepted.append(hello)
-
-        return relay(intercept), accepted
-
-    return start
-
-
 def subscribed(hello: proto.Hello) -> tuple[list[str], list[str], dict[str, list[str]]]:
     return list(hello.queues), list(hello.kinds), {each.queue: list(each.kinds) for each in hello.subscriptions}
 
 
 @pytest.mark.parametrize("refusals", [0, 2])
 def test_queues_with_different_kinds_share_one_session(
-    connect: Connect, node: Cluster, old_node: OldNode, refusals: int
+    connect: Connect, node: Cluster, relay: Callable[[Callable[[Call], None]], str], refusals: int
 ) -> None:
-    """A new cluster refuses subscriptions briefly, until its machine version is set."""
-    addr, hellos = old_node("VERSION_TOO_LOW", refusals)
+    """A worker waits while the cluster has yet to raise its machine version."""
+    attempts, hellos = itertools.count(), []
+
+    def intercept(call: Call) -> None:
+        if call.method == "Work":
+            if next(attempts) < refusals:
+                call.refuse("UNAVAILABLE", "VERSION_TOO_LOW")
+            hellos.append(proto.WorkRequest.FromString(call.first_request).hello)
+
+    addr = relay(intercept)
     first, second, third = queues = [new_queue(node) for _ in range(3)]
     unhandled = [node.client.submit(first, {}, kind="b"), node.client.submit(second, {}, kind="a")]
     connect(node, addr).work_on([{"queue": first, "kind": "a"}, {"queue": second, "kind": "b"}, {"queue": third}])
@@ -71,32 +57,14 @@ def test_queues_with_different_kinds_share_one_session(
     assert [each.get().fence for each in unhandled] == [0, 0]
 
 
-@pytest.mark.parametrize("reason", CODES)
-def test_an_old_cluster_gets_a_session_for_each_list_of_kinds(
-    connect: Connect, node: Cluster, old_node: OldNode, reason: str
-) -> None:
-    addr, hellos = old_node(reason)
-    first, second = new_queue(node), new_queue(node)
-    connect(node, addr).work_on([{"queue": first, "kind": "a"}, {"queue": second}])
-    until(lambda: len(hellos) >= 2, "both sessions")
-    assert sorted(map(subscribed, hellos)) == sorted([([first], ["a"], {}), ([second], [], {})])
-
-
-@pytest.mark.parametrize(
-    "cases",
-    [("one session", "many kinds", "BAD_FIELD"), pytest.param(("VERSION_TOO_LOW",), marks=pytest.mark.full)],
-    ids=", ".join,
-)
-def test_a_package_that_waits_for_the_only_slot_is_not_charged(
-    connect: Connect, node: Cluster, old_node: OldNode, gate: Gate, cases: tuple[str, ...]
-) -> None:
+def test_a_package_that_waits_for_the_only_slot_is_not_charged(connect: Connect, node: Cluster, gate: Gate) -> None:
     """Each case has its own worker. They share the wait for `max_run`."""
-    waiting = {}
+    cases, waiting = ("one session", "many kinds"), {}
     for case in cases:
         slow, brief = new_queue(node), new_queue(node, lease=2, max_run=2, max_attempts=1)
         numbers = range(MANY_KINDS if case == "many kinds" else 1)
         handlers = [{"queue": queue, "kind": f"{queue}-{number}"} for queue in (slow, brief) for number in numbers]
-        worker = connect(node, old_node(case)[0] if case in CODES else None).work_on(handlers)
+        worker = connect(node).work_on(handlers)
         node.client.submit(slow, {"gate": gate}, id="slow", kind=f"{slow}-0")
         worker.expect("started", "slow")
         waiting[case] = node.client.submit(brief, {}, kind=f"{brief}-0")

@@ -20,20 +20,19 @@ def stored(client, queue):
 @pytest.mark.parametrize(
     ("position", "fault", "error"),
     [
-        (1, {"labels": {"n": 1}}, wharf.UsageError),
         (1, {"payload": {1}}, TypeError),
         (9, {"payload": {1}}, TypeError),
         (9, {"payload": float("nan")}, ValueError),
     ],
 )
-def test_encoding_errors_stop_the_call_as_in_release_0_1(client, queue, position, fault, error):
+def test_encoding_errors_stop_the_call(client, queue, position, fault, error):
     with pytest.raises(error) as caught:
         client.submit_many([NewPackage(queue)] * position + [NewPackage(queue, **fault), NewPackage(queue)])
     assert [each.id for each in caught.value.wharf_results] == stored(client, queue)
     assert len(stored(client, queue)) == position - 1
 
 
-@pytest.mark.parametrize("position", [2, 9, 20])
+@pytest.mark.parametrize("position", [0, 1, 2, 9, 20])
 def test_invalid_packages_fail_alone(client, queue, position):
     faults = [{"labels": {"n": 1}}, {"payload": bytes(17 << 20)}, {"priority": 10}]
     rows = [NewPackage(queue)] * 20
@@ -44,6 +43,13 @@ def test_invalid_packages_fail_alone(client, queue, position):
     assert {at: error.metadata["id"] for at, error in errors.items()} == {position + n: f"bad-{n}" for n in range(3)}
     assert (len(results), caught.value.outcome_unknown) == (23, False)
     assert [each.id for at, each in enumerate(results) if at not in errors] == stored(client, queue)
+
+
+def test_a_call_with_only_an_invalid_package_reports_its_rejection(client, queue):
+    with pytest.raises(wharf.BatchError) as caught:
+        client.submit_many([NewPackage(queue, labels={"n": 1})])
+    [rejection] = caught.value.results
+    assert isinstance(rejection, wharf.UsageError)
 
 
 @pytest.mark.parametrize("error", [KeyError("row"), wharf.QueueNotFound("of the input")])

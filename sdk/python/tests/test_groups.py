@@ -1,6 +1,3 @@
-from concurrent.futures import ThreadPoolExecutor
-
-import grpc
 import pytest
 
 import wharf
@@ -60,15 +57,3 @@ def test_limits_and_pauses_are_managed(client, new_queue):
     assert not client.resume_group(queue, "b").paused
     assert client.update_group(queue, "a", reset=True).limits is None
     assert not client.update_queue(queue, kind_concurrency=None).settings["kind_concurrency"]
-
-
-@pytest.mark.parametrize("limits", [{"kind_concurrency": {"export": 2}}, {"groups": {"a": {"concurrency": 2}}}])
-def test_limits_are_not_sent_to_a_release_that_would_ignore_them(stack, limits):
-    methods = {"CreateQueue": grpc.unary_unary_rpc_method_handler(lambda *_: b"")}
-    service = grpc.method_handlers_generic_handler("wharf.v1.QueueService", methods)
-    server = grpc.server(stack.enter_context(ThreadPoolExecutor(1)), [service])
-    client = stack.enter_context(wharf.Client(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
-    server.start()
-    stack.callback(server.stop, None)
-    with pytest.raises(wharf.Error, match="does not support limits"):
-        client.create_queue("q", **limits)

@@ -141,7 +141,7 @@ def test_a_graceful_cancellation_sends_its_deadline(fake):
     assert sent == [(proto.ChangePackagesRequest.CANCEL_GRACEFULLY, 90)] * 2
 
 
-def test_an_action_follows_its_pages_and_an_old_server_is_named(fake):
+def test_an_action_follows_its_pages_and_a_missing_method_is_explained(fake):
     requests = []
 
     def change(request, _context):
@@ -152,7 +152,7 @@ def test_an_action_follows_its_pages_and_an_old_server_is_named(fake):
     client = fake(ChangePackages=change)
     assert client.retry_packages(queue="q").count == 4
     assert requests == [(True, 0, ""), (False, 1, ""), (False, 1, "next")]
-    with pytest.raises(wharf.Error, match="does not support package filters"):
+    with pytest.raises(wharf.Error, match="does not support this call; upgrade all nodes"):
         client.count(queue="q")
 
 

@@ -1,47 +1,25 @@
 """One concurrency limit over several queues. tests/conformance/test_subscriptions.py has the rest."""
 
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from itertools import chain
 
-import grpc
 import pytest
 
 import wharf
 from support import SOON, until
-from wharf import errors, proto
-from wharf._transport import status
-
-
-@pytest.fixture
-def old_node(node, stack):
-    """The address of a proxy that refuses `Hello.subscriptions`."""
-    upstream = stack.enter_context(grpc.insecure_channel(node.addr))
-
-    def work(requests, context):
-        if proto.WorkRequest.FromString(first := next(requests)).hello.subscriptions:
-            details = status.to_status(errors.BadField("refused"))
-            context.set_trailing_metadata([("grpc-status-details-bin", details.SerializeToString())])
-            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "refused")
-        yield from upstream.stream_stream(proto.METHODS["wharf.v1.WorkRequest"])(chain([first], requests))
-
-    methods = {"Work": grpc.stream_stream_rpc_method_handler(work)}
-    service = grpc.method_handlers_generic_handler("wharf.v1.WorkerService", methods)
-    server = grpc.server(ThreadPoolExecutor(8), [service])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    stack.callback(server.stop, None)
-    return f"127.0.0.1:{port}"
+from wharf._worker.handlers import MAX_SUBSCRIPTION
 
 
 @pytest.mark.full
-def test_sessions_take_turns_at_the_only_slot(client, new_queue, old_node):
-    queues, order, worker = [new_queue() for _ in range(3)], [], wharf.Worker(old_node)
+def test_sessions_take_turns_at_the_only_slot(node, client, new_queue):
+    queues, order, worker = [new_queue() for _ in range(3)], [], wharf.Worker(node.addr)
     for queue in queues:
         worker.handler(queue, kind=queue)(lambda package: order.append(package.queue) or package.wait_cancelled(1))
+        for number in range(MAX_SUBSCRIPTION - 1):  # Each queue then needs its own session.
+            worker.handler(queue, kind=f"{queue}-{number}")(print)
         client.submit_many([wharf.NewPackage(queue, kind=queue)] * 100)
     with worker.background():
         until(lambda: set(order) == set(queues), "a turn for each queue")
+        assert len({each.session for queue in queues for each in client.list_workers(queue)}) == 3
 
 
 @pytest.mark.full

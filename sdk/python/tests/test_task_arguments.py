@@ -261,3 +261,9 @@ def test_a_collection_does_not_lose_its_behaviour_silently():
         run_task(echo(deque[int]), deque([1], 5))
     with pytest.raises(wharf.BadArguments, match="default_factory"):
         run_task(echo(defaultdict[str, int]), defaultdict(int))
+
+
+def test_json_is_read_as_utf_8():
+    assert loads('["é"]'.encode("utf-8-sig")) == ["é"]
+    with pytest.raises(UnicodeDecodeError, match="position 0"):
+        loads('["é"]'.encode("utf-16"))

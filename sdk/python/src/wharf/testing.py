@@ -123,8 +123,7 @@ class Cluster:
         if self.token:
             command += ["--tls-dir", str(self.directory / "tls" / f"node-{node}")]
             command += ["--admin-token-file", str(self.directory / "admin.token")]
-        # A single node then forms its cluster at once. An earlier release would reject the equivalent flag.
-        env = _environment() | {"WHARF_STANDALONE": "true"}
+        env = _environment() | {"WHARF_STANDALONE": "true"}  # A single node forms its cluster at once.
         with open(self.directory / f"{node}.log", "ab") as log:
             self._processes[node] = subprocess.Popen(
                 _dying_with_parent(command), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env

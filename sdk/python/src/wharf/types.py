@@ -170,7 +170,7 @@ class Receipt:
     state: State | None = field(default=None, kw_only=True)
     """For a duplicate, the state of the earlier job. One that is CANCELLED or EXPIRED will not run.
 
-    None for a new package, or if the cluster is older than 0.6.
+    None for a new package.
     """
 
 

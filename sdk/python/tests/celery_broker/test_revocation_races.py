@@ -9,7 +9,6 @@ from celery.exceptions import TaskRevokedError
 from kombu.serialization import registry
 
 from support import SOON, until
-from wharf import proto
 from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.celery._message import Outgoing
@@ -96,24 +95,6 @@ def test_a_task_and_its_notice_never_wait_together(app, client, tasks):
         if not revoke_with(app, app.send_task("echo").id, check, after):
             break
     assert after > 3
-
-
-def test_a_revocation_does_not_wait_for_an_upgrade(app, client, tasks, monkeypatch):
-    def before_upgrade(original):
-        def call(broker, request, *args):
-            assert not isinstance(request, proto.ReplacePackageRequest)
-            response = original(broker, request, *args)
-            if isinstance(response, proto.GetStatusResponse):
-                response.machine_version = 6
-            return response
-
-        return call
-
-    for name in ("read", "transfer"):
-        monkeypatch.setattr(Broker, name, before_upgrade(getattr(Broker, name)))
-    revoke(app, app.send_task("echo").id)
-    states = [(each.kind, each.state) for each in client.list_packages(tasks)]
-    assert sorted(states) == [("celery.revoked", "READY"), ("echo", "CANCELLED")]
 
 
 def test_a_token_that_cannot_cancel_leaves_no_notice(stack, new_app):

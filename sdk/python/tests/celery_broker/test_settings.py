@@ -51,6 +51,7 @@ def test_flags_can_be_text(name):
         ("wharf://{0}", {"read_ahead": "maybe"}, "read_ahead is 'maybe'"),
         ("wharf://{0}?timeout=5s", {}, "timeout is '5s'"),
         ("wharf://{0}?timeout=0", {}, "timeout is '0'"),
+        ("wharf://{0}", {"timeout": 0}, "timeout is 0"),
         ("wharf://{0}", {"timeout": -1}, "timeout is -1"),
         ("wharf://{0}", {"max_retries": "many"}, "max_retries is 'many'"),
         ("wharf://{0}", {"ca": True}, "ca has the type bool"),
@@ -77,12 +78,6 @@ def test_an_unknown_option_gets_one_warning(new_app, caplog):
     app.send_task("echo", [1], ignore_result=True)
     app.control.purge()
     assert re.findall(r"ignoring '(\w+)'", caplog.text) == ["reverse_priorty"]
-
-
-def test_the_number_0_selects_the_default_timeout_with_a_warning(caplog):
-    """Programs for version 0.2 may rely on it."""
-    assert _settings.read(Connection("", transport_options={"timeout": 0})).timeout == 15
-    assert "timeout is 0" in caplog.text
 
 
 def test_no_url_of_a_list_shows_the_token():

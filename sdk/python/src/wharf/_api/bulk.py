@@ -48,8 +48,7 @@ def submit_many(
     The call slows down to a quota's submit rate. A package that would wait for longer than the timeout is rejected.
 
     An exception of the input or of a payload's encoding is raised once the packages already sent have an outcome. Its
-    attribute `wharf_results` lists those outcomes. An invalid option raises `UsageError` if nothing has been sent yet,
-    and otherwise counts as a rejection.
+    attribute `wharf_results` lists those outcomes. An invalid option counts as a rejection.
 
     If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
     group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
@@ -155,14 +154,11 @@ class _Batch:
 
 
 def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterator[_Batch]:
-    batch, size, sent = _Batch(), 0, False
+    batch, size = _Batch(), 0
     for position, package in enumerate(packages):
         try:
             added = _fill(batch.request.packages.add(), package, trace)
         except UsageError as error:
-            # Programs written for release 0.1 catch this error, and rely on nothing having been submitted.
-            if not sent and batch.request.packages[-1].ByteSize() <= MAX_PACKAGE_BYTES:
-                raise
             del batch.request.packages[-1]
             id = str(package.options.get("id") or new_id())
             batch.invalid[position] = _about(error, str(package.queue), id)
@@ -178,7 +174,7 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
             batch.has_dependencies |= "after" in package.options
         if len(batch.positions) == BATCH_PACKAGES or size >= BATCH_BYTES:
             yield batch
-            batch, size, sent = _Batch(), 0, True
+            batch, size = _Batch(), 0
     yield batch
 
 

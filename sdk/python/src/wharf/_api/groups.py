@@ -6,8 +6,6 @@ from .. import proto
 from .._convert import Duration, to_dict
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
-from .._transport.status import explain_unimplemented
-from ..errors import Error
 from ..types import Group, GroupLimits, _build
 from .messages import build
 
@@ -40,15 +38,6 @@ def list_groups(
         return []
     request = build(proto.ListGroupsRequest, queue=queue, prefix=prefix, paused=paused, limit=limit)
     return list(map(_to_group, (yield from invoke(context, request, proto.ListGroupsResponse, Repeat.READ)).groups))
-
-
-def require_own_limits(context: Context, queue: str) -> Operation[None]:
-    """Fails on a release that would silently ignore the limits of single kinds and groups."""
-    try:
-        yield from list_groups(context, queue, limit=1)
-    except Error as error:
-        if error.code not in ("NOT_FOUND", "PERMISSION_DENIED", "INVALID_ARGUMENT"):
-            raise explain_unimplemented(error, "limits of single kinds and groups") from None
 
 
 def _to_group(message: proto.Group) -> Group:

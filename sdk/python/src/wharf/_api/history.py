@@ -6,7 +6,6 @@ from datetime import datetime
 
 from .. import proto
 from .._convert import WrongType, to_dict
-from .._transport import status
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import UsageError
@@ -69,8 +68,7 @@ def _read_pages(context: Context, request: proto.SearchHistoryRequest, limit: in
     examined, without_payload, left_out_queues = 0, 0, False
     while True:
         request.page_size = MAX_PAGE if limit is None else min(MAX_PAGE, limit - len(entries))
-        with status.requiring("searches of the history"):
-            page = yield from invoke(context, request, proto.SearchHistoryResponse, Repeat.READ)
+        page = yield from invoke(context, request, proto.SearchHistoryResponse, Repeat.READ)
         entries += (HistoryEntry(to_package(each.package), [*map(_to_attempt, each.attempts)]) for each in page.entries)
         examined, without_payload = examined + page.examined, without_payload + page.without_payload
         left_out_queues |= page.left_out_queues

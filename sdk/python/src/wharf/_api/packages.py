@@ -159,8 +159,7 @@ def get_job(context: Context, queue: str, id: str, *, with_payload: bool = True)
     Its `state` is the job's, so a dead letter is DEAD.
     """
     request = proto.GetJobRequest(queue=queue, id=id, with_payload=with_payload)
-    with status.requiring("get_job"):
-        job = yield from invoke(context, request, proto.GetJobResponse, Repeat.READ)
+    job = yield from invoke(context, request, proto.GetJobResponse, Repeat.READ)
     job.package.state = job.state
     return to_package(job.package)
 
@@ -203,8 +202,7 @@ def cancel(
         if if_revision is not None:
             raise UsageError("graceful and if_revision cannot both be set")
         asked = build(proto.RequestCancellationRequest, queue=queue, id=id, reason=reason, deadline=deadline)
-        with status.requiring("graceful cancellation"):
-            answer = yield from invoke(context, asked, proto.RequestCancellationResponse, Repeat.IDEMPOTENT)
+        answer = yield from invoke(context, asked, proto.RequestCancellationResponse, Repeat.IDEMPOTENT)
         return to_package(answer.package)
     request = build(proto.CancelPackageRequest, queue=queue, id=id, reason=reason, if_revision=if_revision, force=force)
     response = yield from invoke(context, request, proto.CancelPackageResponse, Repeat.unless_conditional(if_revision))
@@ -231,8 +229,7 @@ def retry(
             raise UsageError("from_step and if_revision cannot both be set")
         package = yield from get(context, queue, id, with_payload=False)
         repair = proto.RetryFromStepRequest(queue=queue, id=id, step=from_step)
-        with status.requiring("from_step"):
-            yield from invoke(context, repair, proto.RetryFromStepResponse, Repeat.NEVER)
+        yield from invoke(context, repair, proto.RetryFromStepResponse, Repeat.NEVER)
         with suppress(Error):  # The retry has succeeded, and a dead letter has left its queue.
             package = yield from get(context, queue, id, with_payload=False)
         return package
@@ -250,8 +247,7 @@ def retry_job(
     """
     data = None if payload is None else encode(payload)[0]
     request = build(proto.RetryJobRequest, queue=queue, id=id, payload=data, if_revision=if_revision)
-    with status.requiring("retry_job"):
-        return to_package((yield from invoke(context, request, proto.RetryJobResponse, Repeat.NEVER)).package)
+    return to_package((yield from invoke(context, request, proto.RetryJobResponse, Repeat.NEVER)).package)
 
 
 def purge(context: Context, queue: str, *, states: Sequence[State | str] = (), force: bool = False) -> Operation[int]:

@@ -8,7 +8,6 @@ from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.operation import Operation
 from ..errors import UsageError
 from ..types import Queue, QueueSettings, QueueStats, WorkerInfo, _build
-from .groups import require_own_limits
 from .messages import build, delete, list_all
 
 
@@ -18,8 +17,6 @@ def create_queue(context: Context, name: str = "", **settings: Unpack[QueueSetti
     Without a name, it creates a private queue that has a generated name and expires when idle.
     """
     request = proto.CreateQueueRequest(name=name, settings=build(proto.QueueSettings, **settings))
-    if settings.get("kind_concurrency") or settings.get("groups"):
-        yield from require_own_limits(context, name)
     return _to_queue((yield from invoke(context, request, proto.CreateQueueResponse, Repeat.IDEMPOTENT)).queue)
 
 

@@ -3,8 +3,6 @@
 import logging
 from typing import Unpack, cast
 
-from google.protobuf.message import Message
-
 from .. import proto
 from .._convert import Duration, to_dict
 from .._transport import status
@@ -29,7 +27,7 @@ class Search:
         self._request.filter.CopyFrom(_to_message(filter))
 
     def next_page(self, context: Context) -> Operation[list[FoundPackage]]:
-        page = yield from _invoke(context, self._request, proto.SearchPackagesResponse, Repeat.READ)
+        page = yield from invoke(context, self._request, proto.SearchPackagesResponse, Repeat.READ)
         # The first page is small, because many callers stop early.
         self._request.page_token, self._request.page_size = page.next_page_token, MAX_PAGE
         self.has_more = bool(page.next_page_token)
@@ -39,14 +37,14 @@ class Search:
 def count(context: Context, **filter: Unpack[PackageFilter]) -> Operation[Count]:
     """Counts the packages that match a `PackageFilter`."""
     request = proto.CountPackagesRequest(filter=_to_message(filter))
-    response = yield from _invoke(context, request, proto.CountPackagesResponse, Repeat.READ)
+    response = yield from invoke(context, request, proto.CountPackagesResponse, Repeat.READ)
     return Count(response.count, response.revision)
 
 
 def group_failures(context: Context, **filter: Unpack[PackageFilter]) -> Operation[list[SelectedFailures]]:
     """Groups the matching dead and retrying packages by queue and error pattern. Returns the 200 largest groups."""
     request = proto.GroupFailuresRequest(filter=_to_message(filter))
-    response = yield from _invoke(context, request, proto.GroupFailuresResponse, Repeat.READ)
+    response = yield from invoke(context, request, proto.GroupFailuresResponse, Repeat.READ)
     if response.partial:
         log.warning("the failure groups leave out some packages; narrow the filter to see them")
     groups = []
@@ -109,7 +107,7 @@ def _change(
         proto.ChangePackagesRequest, action=action, reason=reason, deadline=deadline, force=force, validate_only=True
     )
     request.filter.CopyFrom(_to_message(filter))
-    counted = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.READ)
+    counted = yield from invoke(context, request, proto.ChangePackagesResponse, Repeat.READ)
     selected = counted.count, counted.with_undos, counted.undos
     if dry_run or not counted.count:
         return Changed(counted.count, counted.skipped, _skipped(counted), counted.revision, *selected)
@@ -120,7 +118,7 @@ def _change(
     examples: list[SkippedPackage] = []
     while True:
         try:
-            page = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.IDEMPOTENT)
+            page = yield from invoke(context, request, proto.ChangePackagesResponse, Repeat.IDEMPOTENT)
         except Error as error:
             error.outcome_unknown |= changed > 0
             raise
@@ -133,11 +131,6 @@ def _change(
 
 def _skipped(page: proto.ChangePackagesResponse) -> list[SkippedPackage]:
     return [SkippedPackage(each.queue, each.id, status.from_status(each.error)) for each in page.skipped_packages]
-
-
-def _invoke[R: Message](context: Context, request: Message, response: type[R], repeat: Repeat) -> Operation[R]:
-    with status.requiring("package filters"):
-        return (yield from invoke(context, request, response, repeat))
 
 
 def _to_message(filter: PackageFilter) -> proto.PackageFilter:

@@ -2,7 +2,6 @@
 
 from .. import _encoding, proto
 from .._convert import Duration, to_dict
-from .._transport import status
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import Error, UsageError
@@ -20,8 +19,7 @@ def signal(
     request = proto.SignalPackageRequest(queue=queue, id=id, name=name, key=new_id())
     request.value, inferred = _encoding.encode(value)
     request.content_type = inferred if content_type is None else content_type
-    with status.requiring("signals"):
-        yield from invoke(context, request, proto.SignalPackageResponse, Repeat.IDEMPOTENT)
+    yield from invoke(context, request, proto.SignalPackageResponse, Repeat.IDEMPOTENT)
 
 
 def send(
@@ -52,8 +50,7 @@ def send_message(
     request.value, inferred = _encoding.encode(message.value)
     request.content_type = inferred if message.content_type is None else message.content_type
     try:
-        with status.requiring("messages"):
-            return (yield from invoke(context, request, proto.SendMessageResponse, Repeat.IDEMPOTENT, timeout))
+        return (yield from invoke(context, request, proto.SendMessageResponse, Repeat.IDEMPOTENT, timeout))
     except Error as error:
         error.metadata.setdefault("key", request.key)
         raise
@@ -62,8 +59,7 @@ def send_message(
 def end_sleep(context: Context, queue: str, id: str, step: str) -> Operation[bool]:
     """Ends a sleep, or the backoff of a step. Returns False if it had already ended."""
     request = proto.EndSleepRequest(queue=queue, id=id, step=step)
-    with status.requiring("end_sleep"):
-        return (yield from invoke(context, request, proto.EndSleepResponse, Repeat.IDEMPOTENT)).ended
+    return (yield from invoke(context, request, proto.EndSleepResponse, Repeat.IDEMPOTENT)).ended
 
 
 def wake(context: Context, queue: str, id: str) -> Operation[bool]:
@@ -78,8 +74,7 @@ def wake(context: Context, queue: str, id: str) -> Operation[bool]:
 def steps(context: Context, queue: str, id: str) -> Operation[list[Step]]:
     """Returns a package's steps, signals and unread messages, oldest first. A completion discards steps' values."""
     request = proto.ListStepsRequest(queue=queue, id=id, with_values=True)
-    with status.requiring("durable steps"):
-        response = yield from invoke(context, request, proto.ListStepsResponse, Repeat.READ)
+    response = yield from invoke(context, request, proto.ListStepsResponse, Repeat.READ)
     return [_to_step(step, response.redacted) for step in response.steps]
 
 

@@ -232,9 +232,6 @@ class Leases:
         self.window.forget(lease.fence)
 
     def _report_ending(self, lease: Lease, delivery: proto.Delivery, failed: bytes, state: int) -> None:
-        if failed and not state:  # The cluster is older than 0.3.
-            is_last = proto.Failed.FromString(failed).permanent or delivery.attempt >= delivery.package.max_attempts
-            state = proto.Outcome(state="DEAD" if is_last else "READY").state
         if state in _MAY_BE_FINAL:
             body = bytes([state, lease.succeeded]) + failed + delivery.SerializeToString()
             self._link.send(_frames.ENDED, lease.fence, len(failed), lease.delivered_at, body)

@@ -19,7 +19,7 @@ from .._transport.operation import Signal, run
 from ..errors import Error
 from . import subscription
 from .link import Link
-from .session import KindsRefused, Session, Settings
+from .session import Session, Settings
 from .steps import StepCalls
 lazy from . import probes
 
@@ -62,13 +62,16 @@ class Connection:
         self._nodes = Nodes(Config(**values["config"]))
         self._step_calls = StepCalls(self._nodes, link, wake)
         self._settings = Settings(**values["settings"])
-        self._kinds: subscription.Kinds = values["kinds"]
         self._batch_queues = [queue for queue, _, _ in values["batches"]]
         self._sessions = [
             Session(index, {queue: [] if kind is None else [kind]}, self._settings, self._nodes, link, wake, True, size)
             for index, (queue, kind, size) in enumerate(values["batches"])
         ]
-        self._open_sessions(subscription.plan(self._kinds) if self._kinds else [])
+        first, plan = len(self._sessions), subscription.plan(values["kinds"]) if values["kinds"] else []
+        self._sessions += [
+            Session(index, kinds, self._settings, self._nodes, link, wake, shared=first + len(plan) > 1)
+            for index, kinds in enumerate(plan, first)
+        ]
         self._may_start_until = 0.0
         self._groups: set[int] = set()
         self._suspended = self._draining = self._finished = self._is_stuck = False
@@ -118,25 +121,10 @@ class Connection:
             self._link.send(_frames.FINISHED)
         return self._finished and not self._settings.reports_endings
 
-    def _open_sessions(self, plan: list[subscription.Kinds]) -> None:
-        """Replaces the sessions of the plain handlers."""
-        first = len(self._batch_queues)
-        self._sessions[first:] = [
-            Session(index, kinds, self._settings, self._nodes, self._link, self._wake, shared=first + len(plan) > 1)
-            for index, kinds in enumerate(plan, first)
-        ]
-
     def _step(self, now: float) -> None:
         self._step_calls.step(now)
-        try:
-            for session in self._sessions:
-                session.step(now)
-        except KindsRefused as error:
-            self._link.log(logging.INFO, f"using one session for each set of kinds: {error}")
-            self._open_sessions(subscription.split(self._kinds))
-            if self._draining:
-                self._drain()
-            self._wake.set()
+        for session in self._sessions:
+            session.step(now)
 
     def _share_slots(self, unavailable: int, long_running: dict[int, int]) -> None:
         """Limits each session to the slots that it can use.

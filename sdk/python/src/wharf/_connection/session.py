@@ -33,8 +33,6 @@ WELCOME_SECONDS = 5.0
 SLOW_WELCOME_SECONDS = 12.0
 """Replaces `WELCOME_SECONDS` while the node answers probes. It doubles whenever it is exceeded."""
 MAX_WELCOME_SECONDS = 48.0
-VERSION_WAIT_SECONDS = 3.0
-"""A new cluster reports `VERSION_TOO_LOW` only briefly, and the fallback to several sessions is permanent."""
 STALL_SECONDS = 0.25
 BLOCKED_SECONDS = 1.0
 """A worker that has been silent for this long holds the GIL. Its start window has closed by then."""
@@ -76,10 +74,6 @@ class Settings:
         limit = self.max_in_flight_bytes or DEFAULT_MAX_IN_FLIGHT_BYTES * size
         running = min(self.concurrency * size, credit)
         return replace(self, concurrency=running, max_in_flight=credit, max_in_flight_bytes=limit)
-
-
-class KindsRefused(Exception):
-    """The cluster does not accept `Hello.subscriptions`."""
 
 
 class Session:
@@ -130,7 +124,6 @@ class Session:
         self._welcomed_at = self._attached_until = self._probe_at = self._upload_progress_at = 0.0
         self._sent_at = self._progress_at = self._warn_at = self._announce_at = 0.0
         self._detached_at: float | None = None
-        self._refused_at: float | None = None
 
     @property
     def ended(self) -> bool:
@@ -443,7 +436,6 @@ class Session:
                 self.leases.conclude(lease, _frames.DONE, error, now)
 
     def _lost(self, stream: Stream, error: Error, now: float) -> None:
-        refused = not self.attached and error.reason in ("BAD_FIELD", "VERSION_TOO_LOW")
         fleet_pause = spread(self._workers, self._session_grace) / (1 if self.attached else 3)
         if self.attached and not isinstance(error, StreamEnded):  # The node ends the stream when a drain is complete.
             silent = now - stream.last_heard > LINK_SILENCE_SECONDS / 2
@@ -451,16 +443,6 @@ class Session:
             if silent and not status.is_keepalive_timeout(error) and status.is_transient(error):
                 self._link_silence = SLOW_LINK_SILENCE_SECONDS  # A large delivery may have been in transit.
         self.disconnect()
-        bad_declaration = any(path.startswith("hello.application") for path, _ in error.violations)
-        if refused and self._subscription.per_queue and not bad_declaration:
-            self._refused_at = self._refused_at or now
-            if error.reason == "VERSION_TOO_LOW" and now - self._refused_at < VERSION_WAIT_SECONDS:
-                self.wake_at = now + self._backoff.pause(None)
-                return
-            for fence in list(self.leases.by_fence):
-                self.leases.revoke(fence, error.message)
-            self._link.send(_frames.START_LIMIT, 0, self.index)  # Another session takes over the index.
-            raise KindsRefused(error.message)
         self._tls_failures += isinstance(error, TlsError)
         if self._is_fatal(error):
             raise error

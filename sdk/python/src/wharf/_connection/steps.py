@@ -22,7 +22,7 @@ from .._transport.operation import Signal
 from .._worker.exceptions import PERMANENT_REASONS
 from .leases import BATCH_ITEMS, Lease
 from .link import Link
-from .session import VERSION_WAIT_SECONDS, Session
+from .session import Session
 
 MAX_RECORD_CALLS = 2
 """Further records wait for a response, and then share a request."""
@@ -32,6 +32,8 @@ FIRST_TIMEOUT_SECONDS = 10.0
 MAX_TIMEOUT_SECONDS = 160.0
 REFUSED_SECONDS = 60.0
 """How long a call is repeated while the cluster has no capacity for it, or has not finalized its upgrade."""
+REFUSED_PAUSE_SECONDS = 3.0
+"""Shorter, because the worker starts nothing while a pause has no answer."""
 REPORT_SECONDS = 1.0
 _LEASE_ENDED = ("LEASE_LOST", "ALREADY_FINISHED", "PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")
 _ENDINGS = {
@@ -46,7 +48,6 @@ _ACTIONS = {
     _frames.PAUSE: "paused",
     _frames.ROLL_BACK: "rolled back",
 }
-_FEATURES = {_frames.CONTINUE: "continue_as", _frames.PAUSE: "PauseGroup", _frames.ROLL_BACK: "RollBack"}
 
 
 @dataclass(slots=True)
@@ -75,15 +76,6 @@ class _Item:
         held.queue, held.id, held.fence = lease.queue, lease.id, lease.fence
         return message
 
-    def has_undo(self) -> bool:
-        return any(proto.StepRecord.FromString(each).observation.undo for each in self.records)
-
-    def drop_observations(self) -> bool:
-        """Returns whether there were any. A handler can go on without them, unless it takes a message."""
-        parsed = [proto.StepRecord.FromString(each) for each in self.records]
-        self.records = [each.SerializeToString() for each in parsed if each.status or each.observation.message]
-        return len(self.records) < len(parsed)
-
 
 @dataclass(slots=True)
 class _Report(_Item):
@@ -111,7 +103,6 @@ class StepCalls:
         self._recording: list[_Call] = []
         self._suspending: list[_Call] = []
         self._reporting: list[_Call] = []
-        self._warned_of_version = False
 
     def record(self, session: Session, lease: Lease, kind: int, number: float, body: bytes) -> None:
         records = [body]
@@ -194,43 +185,15 @@ class StepCalls:
                         error = error or result
                     fence = item.lease.fence
                     if error is not None:
-                        self._refused([item], error, now)
+                        self._answer(item, error, now)
                     elif fence in cancelling or fence in inboxes:
                         body = inboxes.get(fence, proto.Inbox()).SerializeToString()
                         self._link.send(_frames.NEWS, fence, count=fence in cancelling, value=item.number, body=body)
                     else:
                         self._answer(item, None, now)
             else:
-                self._refused(call.items, failure, now)
-
-    def _refused(self, items: list[_Item], error: errors.Error, now: float) -> None:
-        """A cluster that is too old refuses undos and other observations. Only the others can be left out."""
-        too_old = error.code == "INVALID_ARGUMENT" or error.reason == "VERSION_TOO_LOW"
-        if too_old and any(item.has_undo() for item in items):
-            error.message = f"the cluster cannot store undos; they need machine version 8 ({error.message})"
-            for item in items:
-                if item.has_undo():
-                    self._answer(item, error, now)
-                else:
-                    self._records.append(item)
-        elif not (too_old and self._resend_without_observations(items, error, now)):
-            for item in items:
-                self._answer(item, error, now)
-
-    def _resend_without_observations(self, items: list[_Item], error: errors.Error, now: float) -> bool:
-        """Returns whether there were any."""
-        if not sum(item.drop_observations() for item in items):
-            return False
-        if not self._warned_of_version:
-            self._warned_of_version = True
-            advice = "races between steps need machine version 7"
-            self._link.log(logging.WARNING, f"the cluster cannot record the order of outcomes; {advice}: {error}")
-        for item in items:
-            if item.records:
-                self._records.append(item)
-            else:
-                self._answer(item, None, now)
-        return True
+                for item in call.items:
+                    self._answer(item, failure, now)
 
     def _answer(self, item: _Item, error: errors.Error | None, now: float) -> None:
         if error is not None and _plan_retry(item, error, now):
@@ -330,18 +293,15 @@ class StepCalls:
     def _error_of(self, call: _Call) -> errors.Error | None:
         if call.future.code() is grpc.StatusCode.OK:
             return None
-        feature = _FEATURES.get(call.items[0].lease.settlement, "durable steps")
-        return status.explain_unimplemented(self._nodes.failed(call.node, call.future), feature)
+        return self._nodes.failed(call.node, call.future)
 
 
 def _plan_retry(item: _Item, error: errors.Error, now: float) -> bool:
     """Returns whether the item is sent again. The session deals with expired credentials."""
     if error.code in ("RESOURCE_EXHAUSTED", "INTERNAL") or error.reason == "VERSION_TOO_LOW":
         item.refused_at = min(item.refused_at, now)
-        # The worker starts nothing while a pause has no answer.
-        if now - item.refused_at > (
-            VERSION_WAIT_SECONDS if item.lease.settlement == _frames.PAUSE else REFUSED_SECONDS
-        ):
+        limit = REFUSED_PAUSE_SECONDS if item.lease.settlement == _frames.PAUSE else REFUSED_SECONDS
+        if now - item.refused_at > limit:
             return False
     elif not (status.is_transient(error) or error.code in ("ABORTED", "UNAUTHENTICATED")):
         return False

@@ -16,11 +16,8 @@ Kinds = dict[str, list[str]]
 
 def plan(kinds: Kinds) -> list[Kinds]:
     """Returns the subscription of each session. There is only one unless it would exceed the limit."""
-    return [kinds] if sum(len(each) or 1 for each in kinds.values()) <= MAX_SUBSCRIPTION else split(kinds)
-
-
-def split(kinds: Kinds) -> list[Kinds]:
-    """Returns subscriptions that every server accepts: in each, all queues have the same kinds."""
+    if sum(len(each) or 1 for each in kinds.values()) <= MAX_SUBSCRIPTION:
+        return [kinds]
     queues_of: dict[tuple[str, ...], list[str]] = {}
     for queue, named in kinds.items():
         for group in _chunks(named, MAX_SUBSCRIPTION) or [[]]:

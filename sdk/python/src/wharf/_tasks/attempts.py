@@ -28,9 +28,8 @@ def apply_limit(delivery: BaseDelivery, defaults: PackageOptions) -> bool:
     last = message.excused_attempts + limit
     if not message.inherits_max_attempts:
         if delivery.attempt == last + 1 <= delivery.max_attempts:
-            text = "the max_attempts of task %s does not apply to package %s/%s: %s"
-            reason = "it has its own, or the cluster is older than 0.3"
-            log.warning(text, delivery.kind, delivery.queue, delivery.id, reason)
+            text = "the max_attempts of task %s does not apply to package %s/%s: it has its own"
+            log.warning(text, delivery.kind, delivery.queue, delivery.id)
         return True
     delivery._limit_attempts(limit)  # The worker has done so, unless only the handler knows the task.
     # The clean-up of a graceful cancellation must run, and so must a rollback.

@@ -48,7 +48,7 @@ _decode_exact = json.JSONDecoder(parse_float=_number).decode
 
 
 def loads(data: bytes) -> Any:
-    text = data.decode(json.detect_encoding(data), "surrogatepass")
+    text = data.decode("utf-8-sig")
     try:
         return _decode_plain(text)
     except _InexactError:

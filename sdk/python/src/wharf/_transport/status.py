@@ -1,8 +1,7 @@
 """Turns gRPC statuses into typed errors, and decides which of them are worth retrying."""
 
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -87,25 +86,11 @@ def from_call(call: Any, address: str) -> Error:
             if symptom in text:
                 return errors.TlsError(f"TLS handshake with {address} failed: {problem} ({symptom})")
         return errors.Unreachable(f"cannot connect to {address}: {text.rpartition('last error: ')[2]}")
+    elif code == "UNIMPLEMENTED":
+        text = f"the server does not support this call; upgrade all nodes ({text or code})"
     elif _STREAM_RESET.search(text):
         code = "UNAVAILABLE"
     return errors._create(code, "", f"{address}: {text or code}", outcome_unknown=code in _MAYBE_APPLIED)
-
-
-def explain_unimplemented(error: Error, feature: str) -> Error:
-    if error.code == "UNIMPLEMENTED":
-        error.message = f"the server does not support {feature}; upgrade it ({error.message})"
-    return error
-
-
-@contextmanager
-def requiring(feature: str) -> Iterator[None]:
-    """Wraps a call that older servers do not have."""
-    try:
-        yield
-    except Error as error:
-        explain_unimplemented(error, feature)
-        raise
 
 
 def unresponsive(address: str) -> Error:

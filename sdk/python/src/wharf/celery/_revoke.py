@@ -3,8 +3,8 @@
 First, every package gets a Wharf signal that revokes its later deliveries. That needs no payload, so it is quick.
 
 Then each waiting package is replaced by a notice with the same payload, for which a worker stores the state REVOKED,
-sends Celery's signal and event, and ends the task's chord. That is one atomic call. If the cluster is too old
-or refuses it, as in a sealed queue, the package is cancelled first and the notice follows.
+sends Celery's signal and event, and ends the task's chord. That is one atomic call. If the cluster
+refuses it, as in a sealed queue, the package is cancelled first and the notice follows.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
@@ -40,7 +40,6 @@ from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, from_call, id_la
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
 MAX_RACES = 10
-_REPLACE_VERSION = 7
 _DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
 _CHANGED = (AlreadyFinished, NotFound, RevisionMismatch)
@@ -63,11 +62,9 @@ def revoke_packages(broker: Broker, labels: set[Label], wanted: Callable[[proto.
         found = filter(wanted, find(broker, _queues(broker), labels, _UNFINISHED))
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
         packages = [(each, _signal(broker, each)) for each in tasks]
-        version = broker.read(proto.GetStatusRequest(), proto.GetStatusResponse).machine_version if packages else 0
-        replace = _replace if version >= _REPLACE_VERSION else _cancel_and_notify
         for package, is_signalled in packages:
             try:
-                is_held |= _revoke(broker, package, replace)
+                is_held |= _revoke(broker, package)
             except Error as error:
                 if is_signalled and not status.is_transient(error):
                     outcome = "is revoked, but may stay queued until a worker receives it"
@@ -165,7 +162,7 @@ def _signal(broker: Broker, package: proto.Package) -> bool:
     return True
 
 
-def _revoke(broker: Broker, package: proto.Package, replace: Callable[[Broker, proto.Package], None]) -> bool:
+def _revoke(broker: Broker, package: proto.Package) -> bool:
     """Returns whether a worker holds the package."""
     with suppress(NotFound):
         for races in range(MAX_RACES):
@@ -178,7 +175,7 @@ def _revoke(broker: Broker, package: proto.Package, replace: Callable[[Broker, p
                 elif package.state in _UNFINISHED:
                     if package.redacted:
                         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
-                    replace(broker, package)
+                    _replace(broker, package)
                 return bool(package.state == LEASED)
     return False
 

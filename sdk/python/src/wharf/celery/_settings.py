@@ -145,14 +145,10 @@ def _number(name: str, value: object) -> float:
     raise UsageError(f"the broker option {name} is {value!r}; use a positive number")
 
 
-def _timeout(value: object) -> float | None:
+def _timeout(value: object) -> float:
     if seconds := _number("timeout", value):
         return seconds
-    problem = f"the broker option timeout is {value!r}; use a positive number"
-    if isinstance(value, str):
-        raise UsageError(problem)
-    _warn(f"{problem}. The default applies")  # Programs for version 0.2 may rely on that.
-    return None
+    raise UsageError(f"the broker option timeout is {value!r}; use a positive number")
 
 
 @cache

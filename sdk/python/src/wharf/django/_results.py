@@ -17,7 +17,7 @@ from .. import _annotations
 from .._client import Client
 from .._tasks.attempts import EXHAUSTED, is_exhausted
 from .._worker.exceptions import BadArguments
-from ..errors import Error, NotFound
+from ..errors import NotFound
 from ..types import Package, State
 
 type AnyTask = Task[Any, Any]
@@ -93,12 +93,7 @@ def rejected(result: AnyResult, error: str) -> AnyResult:
 
 def current_record(client: Client, queue: str, id: str) -> Package:
     """The package or its redriven copy. For a dead letter, the record that died, which has the task's attempts."""
-    try:
-        current = client.get_job(queue, id)
-    except Error as error:
-        if error.code != "UNIMPLEMENTED":
-            raise
-        return client.get(queue, id)
+    current = client.get_job(queue, id)
     labels = current.labels
     if current.state is not State.DEAD or current.moved_to or "wharf.attempts" not in labels:
         return current
