@@ -69,6 +69,7 @@ def _submit(
         request = proto.SubmitRequest(atomic=True)
         for package in packages:
             _fill(request.packages.add(), package, trace)
+            _django_commit.check_dependencies(request.packages[-1])
         if not request.packages:
             return []
         try:
@@ -113,7 +114,6 @@ def _submit_atomically(context: Context, request: proto.SubmitRequest, left: flo
 
 def _fill(message: proto.NewPackage, package: NewPackage, trace: Mapping[str, str]) -> int:
     fill_package(message, package.queue, package.payload, package.options, trace)
-    _django_commit.check_dependencies(message)
     if not message.id:
         message.id = new_id()
     if (size := message.ByteSize()) > MAX_PACKAGE_BYTES:
@@ -163,6 +163,7 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
             id = str(package.options.get("id") or new_id())
             batch.invalid[position] = _about(error, str(package.queue), id)
             continue
+        _django_commit.check_dependencies(batch.request.packages[-1])
         if added > BATCH_BYTES and batch.positions:  # A proxy may accept it only alone.
             alone = _Batch(proto.SubmitStreamRequest(packages=[batch.request.packages.pop()]))
             yield batch
