@@ -3,35 +3,49 @@
 The application's own levels, formats and redaction have then been applied, whichever library it logs with. Loggers keep
 references to the standard streams, so this wraps `write` on those objects and does not replace them. Nothing is wrapped
 until a queue asks for a log.
+
+The context alone is not proof, because something that several jobs share can print in the context of one of them. The
+output of these goes to no job:
+
+- An asyncio task that the handler is not awaiting, or a callback. It has the context of whichever job has created it.
+- A thread that runs in the context that it has inherited, such as that of a `QueueListener` that a job has started.
+- The `flush` of a logging handler, which writes the records that it has buffered for any job.
 """
 
+import asyncio
 import io
+import logging
 import os
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
+from types import FrameType
 from typing import Any
 
 from .run_log import RunLog
 
 current: ContextVar[RunLog | None] = ContextVar("wharf.log", default=None)
+_owner: ContextVar[asyncio.Task[Any] | None] = ContextVar("wharf.log_owner", default=None)
+"""The nearest task that is known to work only for the job."""
+_probe: ContextVar[bool] = ContextVar("wharf.log_probe")
+_thread = threading.local()
 _wrap_lock = threading.Lock()
 
 
 class JobLog(io.TextIOBase):
     """A text stream that adds to the running job's log, and prints nothing. Outside a job, it discards the text.
 
-    What a handler prints is captured anyway. Use `wharf.job_log` if your logger writes to a file, or from another
-    thread, as in `logging.StreamHandler(wharf.job_log)`.
+    What a handler prints is captured anyway. Use `wharf.job_log` if your logger writes to a file, through a buffer
+    or from another thread, as in `logging.StreamHandler(wharf.job_log)`.
     """
 
     def writable(self) -> bool:
         return True
 
     def write(self, text: str, /) -> int:
-        if (log := current.get()) is not None:
+        if (log := current.get()) is not None and _is_jobs_own():
             log.write(text)
         return len(text)
 
@@ -46,6 +60,62 @@ def enter(log: RunLog | None) -> None:
         with _wrap_lock:
             for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
                 _wrap(stream)
+
+
+def claim_task() -> None:
+    """Declares that the current task works only for the job, and so do the tasks that it awaits."""
+    if current.get() is not None:
+        _owner.set(asyncio.current_task())
+
+
+def for_thread[T](function: Callable[[], T]) -> Callable[[], T]:
+    """Wraps a call for an executor. If the caller's output goes to no job, neither does that of the call."""
+    if current.get() is None or not _is_background_task():
+        return function
+
+    def call() -> T:
+        _thread.is_shared = True
+        try:
+            return function()
+        finally:
+            _thread.is_shared = False
+
+    return call
+
+
+def _is_jobs_own() -> bool:
+    return not (_is_background_task() or _is_shared_thread() or _is_flushing())
+
+
+def _is_background_task() -> bool:
+    if (owner := _owner.get()) is None or asyncio._get_running_loop() is not owner.get_loop():
+        return False
+    if (task := asyncio.current_task()) is owner:
+        return False
+    graph = None if task is None else asyncio.capture_call_graph(task, limit=0)
+    return graph is None or not _is_awaited_by(owner, graph)
+
+
+def _is_awaited_by(owner: asyncio.Task[Any], graph: asyncio.FutureCallGraph) -> bool:
+    return any(each.future is owner or _is_awaited_by(owner, each) for each in graph.awaited_by)
+
+
+def _is_shared_thread() -> bool:
+    if getattr(_thread, "is_shared", False):
+        return True
+    if not sys.flags.thread_inherit_context:
+        return False
+    with _probe.set(True):  # Python has no function that returns the current context itself.
+        return _probe in (getattr(threading.current_thread(), "_context", None) or ())
+
+
+def _is_flushing() -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        if frame.f_code.co_name == "flush" and isinstance(frame.f_locals.get("self"), logging.Handler):
+            return True
+        frame = frame.f_back
+    return False
 
 
 def _wrap(stream: Any) -> None:
@@ -66,7 +136,7 @@ class _Write:
         token = current.set(None)  # The stream may pass the text on to another that is wrapped.
         try:
             written = self._original(text)
-            if isinstance(text, str):
+            if isinstance(text, str) and _is_jobs_own():
                 log.write(text)
             return written
         finally:

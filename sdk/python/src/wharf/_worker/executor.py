@@ -8,7 +8,10 @@ later calls go to a new thread pool.
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, override
+
+from . import capture
 
 type Unfinished = set[Future[Any]]
 
@@ -25,7 +28,7 @@ class DefaultExecutor(ThreadPoolExecutor):
 
     @override
     def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        future = self._pool.submit(fn, *args, **kwargs)
+        future = self._pool.submit(capture.for_thread(partial(fn, *args, **kwargs)))
         if (calls := unfinished.get()) is not None:
             calls.add(future)
             future.add_done_callback(calls.discard)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from .. import _django_db, proto
+from . import capture
 from .delivery import BaseDelivery
 from .exceptions import Cancelled, pause_request, rollback_cause
 from .reply import Reply
@@ -46,6 +47,7 @@ def _conclude(run: Run, error: BaseException | None) -> bool:
 async def call_handler_async(function: Callable[[Any], Awaitable[Any]], delivery: BaseDelivery) -> Any:
     """Calls a handler, and lets its running steps finish. A suspension returns normally."""
     delivery._root = asyncio.current_task()
+    capture.claim_task()
     token = idle.owner.set(id(delivery))
     try:
         await _django_db.inspect_waiting_thread()  # Now, so that it does not delay the handler's first calls.

@@ -12,6 +12,7 @@ from typing import Any
 from ... import _django_db
 from ..._clock import monotonic
 from ...errors import UsageError
+from .. import capture
 from ..exceptions import Cancelled, Suspended
 from ..reply import Reply
 from . import idle, internals
@@ -40,6 +41,7 @@ class _Branch(Branch):
 
     async def _run(self, function: Callable[[], object]) -> object:
         current_branch.set(self)
+        capture.claim_task()
         value = function()
         return await value if inspect.isawaitable(value) else value
 
@@ -236,6 +238,7 @@ class AsyncDriver:
 
     async def _execute(self, call: FunctionCall) -> None:
         run, token, sent = self.run, inside.set(call), None
+        capture.claim_task()
         try:
             if call.pause is not None:
                 # The handler takes the same branch if its timeout can cancel the step again.

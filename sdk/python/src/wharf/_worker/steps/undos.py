@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 
 from ... import proto
-from .. import step_errors
+from .. import capture, step_errors
 from ..exceptions import PermanentFailure, pause_request, rollback_cause
 from ..reply import Reply
 from .calls import Call, current_branch, inside
@@ -50,6 +50,7 @@ class Undo(FunctionCall):
             self.record = self.returned(self.function())
 
     async def execute_async(self) -> None:
+        capture.claim_task()
         with self._executing():
             value = self.function()
             self.record = self.returned(await value if inspect.isawaitable(value) else value)
