@@ -51,6 +51,15 @@ def test_a_worker_with_a_log_file_can_add_a_handler(new_app, worker, client, tas
     assert [lines(run) for run in job_runs(client, tasks, "a")] == [[("a", "printed"), ("a", "logged")]]
 
 
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_a_task_gets_what_it_writes_to_the_log_file(app, worker, client, tasks, tmp_path, pool):
+    worker(app, "--loglevel=info", f"--logfile={tmp_path}/log", pool=pool)
+    app.send_task("talk", [str(tmp_path), False], task_id="a")
+    [run] = job_runs(client, tasks, "a")
+    assert lines(run) == [("a", "printed"), ("a", "logged")]
+    assert all((tmp_path / "log").read_text().count(line) == 1 for line in run.log.splitlines())
+
+
 def test_a_killed_process_sends_no_log(app, worker, client, tasks):
     worker(app, pool="prefork")
     id = app.send_task("crash").id

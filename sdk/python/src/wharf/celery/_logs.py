@@ -1,6 +1,13 @@
-"""Captures what is printed while Celery runs a task, if the task's queue records logs."""
+"""Captures what is printed while Celery runs a task, if the task's queue records logs.
 
-from collections.abc import Callable
+With `--logfile`, Celery redirects `print` to a logger and prints nothing, so the lines for that file are copied.
+"""
+
+import logging
+import os
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from logging.handlers import WatchedFileHandler
 from typing import Any
 
 from .._clock import monotonic
@@ -35,8 +42,37 @@ def receive(received: Received, callback: Callable[[Any], object], captured: _Ca
 
 
 def _run(log: RunLog, trace: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    _watch_log_file()
     capture.enter(log)
     try:
         return trace(*args, **kwargs)
     finally:
         capture.enter(None)
+
+
+def _watch_log_file() -> None:
+    """Adds a filter after those of the application, so that it sees only what they accept, as they have redacted it."""
+    if os.environ.get("CELERY_LOG_FILE"):
+        for handler in (*logging.getLogger().handlers, *logging.getLogger("celery.task").handlers):
+            if isinstance(handler, WatchedFileHandler):
+                handler.filters = [*(each for each in handler.filters if not isinstance(each, _Copy)), _Copy(handler)]
+
+
+class _Copy:
+    """Skips a record that has another handler, which may print it or write it to `wharf.job_log`."""
+
+    def __init__(self, handler: logging.Handler) -> None:
+        self._handler = handler
+
+    def __call__(self, record: logging.LogRecord) -> bool:
+        if capture.current.get() is not None:
+            with suppress(Exception):  # The handler reports a record that cannot be formatted.
+                if list(_handlers_of(logging.getLogger(record.name))) == [self._handler]:
+                    capture.job_log.write(f"{self._handler.format(record)}\n")
+        return True
+
+
+def _handlers_of(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from (each for each in logger.handlers if not isinstance(each, logging.NullHandler))
+        logger = logger.parent if logger.propagate else None
