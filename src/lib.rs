@@ -6,8 +6,6 @@
 pub use wharf_base::{env, proto, types};
 pub use wharf_cli as cli;
 pub use wharf_client as client;
-#[doc(hidden)]
-pub use wharf_server::{admin, api, dispatch, history, notify, raft, telemetry};
 pub use wharf_server::{config, node};
 #[cfg(feature = "testkit")]
 #[doc(hidden)]

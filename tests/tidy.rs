@@ -62,7 +62,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "src/server/raft",
         &["common", "store", "transport", "apply", "proposals", "replication", "cluster", "upkeep", "service"],
     ),
-    ("src/server/api", &["text", "errors", "admission", "convert", "local", "request", "services"]),
+    ("src/server/api", &["text", "pattern", "errors", "admission", "convert", "local", "request", "services"]),
     ("src/cli", &["allocator", "exit", "units", "output", "input", "tools", "commands", "app"]),
 ];
 
@@ -274,7 +274,7 @@ fn modules_import_only_what_the_table_allows() {
     for source in sources("src/server") {
         let path = relative(&source.path);
         let module = path.trim_start_matches("src/server/").split(['/', '.']).next().unwrap_or_default().to_owned();
-        if ["lib", "compat"].contains(&module.as_str()) || source.is_test() {
+        if module == "lib" || source.is_test() {
             continue;
         }
         let Some(allowed) = table.get(module.as_str()) else {
@@ -355,7 +355,7 @@ fn layers_import_in_one_direction() {
         let layer_of = |path: &[String]| path.strip_prefix(&parent[..])?.first().cloned();
         for source in sources(folder) {
             let (own, file) = (module_path(&source), relative(&source.path));
-            let Some(layer) = layer_of(&own).filter(|layer| layer != "compat") else { continue };
+            let Some(layer) = layer_of(&own) else { continue };
             let Some(depth) = layers.iter().position(|known| *known == layer) else {
                 problems
                     .extend((!source.is_test()).then(|| format!("{file} is in none of the layers of tests/tidy.rs")));
@@ -366,7 +366,7 @@ fn layers_import_in_one_direction() {
                 continue;
             }
             let imports = referenced_paths(&source.code, &own).into_iter().filter_map(|path| layer_of(&path));
-            let upward = imports.filter(|import| import != "compat" && !layers[..=depth].contains(&import.as_str()));
+            let upward = imports.filter(|import| !layers[..=depth].contains(&import.as_str()));
             problems.extend(upward.map(|import| format!("{file} must not import `{import}`")));
         }
     }

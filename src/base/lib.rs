@@ -2,7 +2,6 @@
 //!
 //! Invariants: it builds on every platform that tokio supports. What only a node needs is behind the `server` feature.
 
-mod compat;
 /// The wall clock, sockets and randomness, injected.
 pub mod env;
 /// Text files, durations, sizes, times and addresses as users write them.

@@ -28,7 +28,6 @@
 pub mod allocator;
 mod app;
 mod commands;
-mod compat;
 pub mod exit;
 mod input;
 mod output;
@@ -36,5 +35,4 @@ mod tools;
 mod units;
 
 pub use app::{command, main, run, set_version};
-pub use compat::root::*;
-pub use tools::local;
+pub use tools::{authority, local};

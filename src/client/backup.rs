@@ -101,10 +101,7 @@ impl Client {
         packages: Vec<RestoredPackage>,
     ) -> Result<Vec<Result<Option<String>, Error>>, Error> {
         let response = self.call(Repeat::Safe, RestorePackagesRequest { packages }).await?;
-        // Older nodes give no reasons.
-        let reasons =
-            response.skip_reasons.into_iter().chain(std::iter::repeat("the id or unique key is in use".to_owned()));
-        let results = response.results.iter().zip(reasons).map(|(result, reason)| match &result.error {
+        let results = response.results.iter().zip(response.skip_reasons).map(|(result, reason)| match &result.error {
             Some(error) => Err(Error::from_rpc(error)),
             None => Ok(result.duplicate.then_some(reason)),
         });

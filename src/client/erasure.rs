@@ -23,7 +23,7 @@ impl Client {
         mut progress: impl FnMut(&ErasureReport),
     ) -> Result<ErasureReport, Error> {
         loop {
-            let report = self.call(Repeat::Safe, erasure.clone()).await.map_err(|error| error.needing("erasure"))?;
+            let report = self.call(Repeat::Safe, erasure.clone()).await?;
             progress(&report);
             match report.stage() {
                 ErasureStage::Done => return Ok(report),

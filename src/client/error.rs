@@ -150,14 +150,6 @@ impl Error {
         self
     }
 
-    /// Names the feature if the node does not have the RPC.
-    pub(super) fn needing(mut self, feature: &str) -> Self {
-        if self.0.code == Code::Unimplemented {
-            self.0.message = format!("the server's release does not support {feature}");
-        }
-        self
-    }
-
     /// Names the step that the error is about.
     pub(super) fn in_step(mut self, name: &str) -> Self {
         self.0.message = format!("step `{name}`: {}", self.0.message);

@@ -2,20 +2,14 @@
 
 use std::time::Duration;
 
-use tonic::Code;
 use wharf_base::proto::v1::{PauseGroupRequest, ResumeGroupRequest, UpdateGroupRequest};
 
 use super::call::Repeat;
 use super::error::malformed;
-use super::{Client, Error, Group, GroupLimits, GroupQuery, Groups, QueueSettings};
+use super::{Client, Error, Group, GroupLimits, GroupQuery, Groups};
 
 fn required(group: Option<Group>) -> Result<Group, Error> {
     group.ok_or_else(|| malformed("the group is missing"))
-}
-
-pub(crate) fn has_own_limits(settings: &QueueSettings) -> bool {
-    settings.kind_concurrency.as_ref().is_some_and(|kinds| !kinds.limits.is_empty())
-        || settings.groups.as_ref().is_some_and(|groups| !groups.limits.is_empty())
 }
 
 impl Client {
@@ -59,15 +53,5 @@ impl Client {
     /// Returns the groups of a queue that have packages, limits or a pause, deepest first.
     pub async fn list_groups(&self, query: &GroupQuery) -> Result<Groups, Error> {
         self.call(Repeat::Read, query.clone()).await
-    }
-
-    /// Fails on a release that would silently ignore the limits of single kinds and groups.
-    pub(crate) async fn require_own_limits(&self, queue: &str) -> Result<(), Error> {
-        match self.list_groups(&GroupQuery { queue: queue.to_owned(), limit: 1, ..Default::default() }).await {
-            Err(error) if !matches!(error.code(), Code::NotFound | Code::PermissionDenied | Code::InvalidArgument) => {
-                Err(error.needing("limits of single kinds and groups"))
-            }
-            _ => Ok(()),
-        }
     }
 }

@@ -13,7 +13,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn search_history(&self, search: HistorySearch) -> Result<HistoryMatches, Error> {
-        self.call(Repeat::Read, search).await.map_err(|error| error.needing("searches of the history"))
+        self.call(Repeat::Read, search).await
     }
 
     /// Returns the payload, attempts and logs of the jobs that have had an id, newest first.
@@ -27,6 +27,6 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn get_job_history(&self, query: JobHistoryQuery) -> Result<JobHistories, Error> {
-        self.call(Repeat::Read, query).await.map_err(|error| error.needing("recorded payloads and logs"))
+        self.call(Repeat::Read, query).await
     }
 }

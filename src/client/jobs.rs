@@ -49,8 +49,8 @@ impl Client {
     async fn find_job(&self, queue: &str, id: &str, for_retry: bool) -> Result<Job, Error> {
         let (queue, id) = (queue.to_owned(), id.to_owned());
         let request = GetJobRequest { queue, id, stale_ok: false, with_payload: true, for_retry };
-        let GetJobResponse { package, state, original, retriable, stranded, revision: _ } =
-            self.call(Repeat::Safe, request).await.map_err(|error| error.needing("following a job"))?;
+        let GetJobResponse { package, state, original, retriable, stranded, resubmission: _, revision: _ } =
+            self.call(Repeat::Safe, request).await?;
         let state = State::try_from(state).unwrap_or_default();
         Ok(Job { current: package.unwrap_or_default(), state, original, retriable, stranded })
     }
@@ -71,7 +71,6 @@ impl Client {
         if_revision: Option<u64>,
     ) -> Result<Package, Error> {
         let request = RetryJobRequest { queue: queue.to_owned(), id: id.to_owned(), payload, if_revision };
-        let response = self.call(Repeat::IfNotApplied, request).await;
-        Ok(response.map_err(|error| error.needing("retrying a job"))?.package.unwrap_or_default())
+        Ok(self.call(Repeat::IfNotApplied, request).await?.package.unwrap_or_default())
     }
 }

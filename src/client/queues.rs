@@ -43,9 +43,6 @@ impl Client {
         settings: QueueSettings,
         legacy_defaults: bool,
     ) -> Result<Queue, Error> {
-        if super::groups::has_own_limits(&settings) {
-            self.require_own_limits(name).await?;
-        }
         let request = CreateQueueRequest { name: name.to_owned(), settings: Some(settings), legacy_defaults };
         let response = self.call(Repeat::Safe, request).await?;
         some(response.queue)

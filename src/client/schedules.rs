@@ -36,8 +36,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn create_schedule(&self, schedule: Schedule, replace: bool) -> Result<Schedule, Error> {
-        let response =
-            self.call(Repeat::Safe, CreateScheduleRequest { schedule: Some(schedule), replace, paused: false }).await?;
+        let response = self
+            .call(Repeat::Safe, CreateScheduleRequest { schedule: Some(schedule), replace, ..Default::default() })
+            .await?;
         self.warn(&response.warnings);
         some(response.schedule)
     }

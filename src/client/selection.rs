@@ -202,9 +202,7 @@ impl Client {
 
     /// A scan can take seconds, so one attempt may use the whole timeout.
     async fn scan<Q: Unary>(&self, repeat: Repeat, request: Q) -> Result<Q::Response, Error> {
-        self.call_within(repeat, self.timeout, self.timeout, request)
-            .await
-            .map_err(|error| error.needing("package filters"))
+        self.call_within(repeat, self.timeout, self.timeout, request).await
     }
 }
 

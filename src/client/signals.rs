@@ -28,7 +28,7 @@ impl Client {
     ) -> Result<bool, Error> {
         let [queue, id, name, content_type] = [queue, id, name, content_type].map(str::to_owned);
         let request = SignalPackageRequest { queue, id, name, value: value.into(), content_type, key: self.mint_id() };
-        Ok(self.call(Repeat::Safe, request).await.map_err(|error| error.needing("signals"))?.duplicate)
+        Ok(self.call(Repeat::Safe, request).await?.duplicate)
     }
 
     /// Returns a package's steps, signals and unread messages, oldest first. Their values need the permission `read-payload`.
@@ -46,6 +46,6 @@ impl Client {
     pub async fn steps(&self, queue: &str, id: &str) -> Result<ListStepsResponse, Error> {
         let request =
             ListStepsRequest { queue: queue.to_owned(), id: id.to_owned(), with_values: true, stale_ok: false };
-        self.call(Repeat::Read, request).await.map_err(|error| error.needing("durable steps"))
+        self.call(Repeat::Read, request).await
     }
 }

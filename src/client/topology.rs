@@ -61,12 +61,6 @@ impl Client {
         topology: Topology,
         options: ApplyOptions,
     ) -> Result<ApplyTopologyResponse, Error> {
-        for queue in &topology.queues {
-            if queue.settings.as_ref().is_some_and(super::groups::has_own_limits) {
-                self.require_own_limits(&queue.name).await?;
-                break;
-            }
-        }
         let ApplyOptions { prune, prefix, dry_run, only_first } = options;
         let request = ApplyTopologyRequest {
             topology: Some(topology),

@@ -88,7 +88,7 @@ impl Client {
         let has_key = !key.is_empty();
         let key = if has_key { key } else { self.mint_id() };
         let request = SendMessageRequest { name, value, content_type, key, ..to };
-        let sent = self.call(Repeat::Safe, request).await.map_err(|error| error.needing("messages"))?;
+        let sent = self.call(Repeat::Safe, request).await?;
         Ok(Sent { id: sent.id, duplicate: sent.duplicate && has_key, started: sent.started })
     }
 
@@ -111,7 +111,7 @@ impl Client {
         let deadline = deadline.map(|deadline| duration(deadline.min(FOREVER)));
         let request =
             RequestCancellationRequest { queue: queue.to_owned(), id: id.to_owned(), reason: why.to_owned(), deadline };
-        let answer = self.call(Repeat::Safe, request).await.map_err(|error| error.needing("graceful cancellation"));
+        let answer = self.call(Repeat::Safe, request).await;
         self.cancelled_package(queue, id, answer.map(|response| response.package)).await
     }
 
@@ -126,7 +126,7 @@ impl Client {
     pub async fn retry_from_step(&self, queue: &str, id: &str, step: &str) -> Result<u32, Error> {
         let [queue, id, step] = [queue, id, step].map(str::to_owned);
         let response = self.call(Repeat::IfNotApplied, RetryFromStepRequest { queue, id, step }).await;
-        Ok(response.map_err(|error| error.needing("retrying from a step"))?.forgotten)
+        Ok(response?.forgotten)
     }
 
     /// Ends a sleep, or the backoff of a step. Returns false if it had already ended.
@@ -139,7 +139,7 @@ impl Client {
     pub async fn end_sleep(&self, queue: &str, id: &str, step: &str) -> Result<bool, Error> {
         let [queue, id, step] = [queue, id, step].map(str::to_owned);
         let response = self.call(Repeat::Safe, EndSleepRequest { queue, id, step }).await;
-        Ok(response.map_err(|error| error.needing("ending a sleep"))?.ended)
+        Ok(response?.ended)
     }
 
     /// Runs the handler of a suspended package again, so that new code can change what it waits for. Its timers and children

@@ -24,7 +24,7 @@ pub mod access {
 
 pub mod alerts {
     pub use crate::index::watches::Watches;
-    pub use crate::model::alert::{ALERT, Event, KIND, NOTIFIER, Notification as Word, WEBHOOKS, detail};
+    pub use crate::model::alert::{ALERT, Event, KIND, NOTIFIER, Notification, WEBHOOKS, detail};
 }
 
 pub mod change {

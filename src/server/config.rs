@@ -32,8 +32,6 @@ use wharf_base::env::link;
 use wharf_base::input::{self, TextFile, de, quote};
 use wharf_base::types::{NodeId, limits};
 
-pub use crate::compat::config::*;
-
 /// The file that `serve` reads if none is given.
 pub const DEFAULT_FILE: &str = "/etc/wharf/wharf.toml";
 
@@ -86,6 +84,7 @@ pub const KEYS: &[&str] = &[
     "log.level",
     "log.format",
     "upgrade.hold_version",
+    "upgrade.old_data",
     "recovery.skip_entry",
 ];
 
@@ -261,6 +260,8 @@ pub enum LogFormat {
 pub struct Upgrade {
     /// Keeps the machine version until `wharf cluster finalize`, so that an upgrade can be rolled back.
     pub hold_version: bool,
+    /// Starts on data from before machine version 9, which the leader then raises. That cannot be rolled back.
+    pub old_data: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -8,7 +8,6 @@ pub mod admin;
 pub mod api;
 pub mod auth;
 pub mod backup;
-mod compat;
 pub mod config;
 mod cron;
 pub mod dispatch;

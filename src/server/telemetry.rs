@@ -74,49 +74,14 @@ fn filter(level: &str) -> Result<EnvFilter, Error> {
     Ok(EnvFilter::try_new(format!("{QUIET},{}", directives.join(",")))?)
 }
 
-/// Maps the `wharf::` paths that `log.level` accepts to the modules that log. The first match wins.
-const MODULES: &[(&str, &str)] = &[
-    ("api::health", "server::api::services::health"),
-    ("api::package", "server::api::services::package"),
-    ("history::keeper", "server::history::runner"),
-    ("raft::bootstrap", "server::raft::cluster::membership::bootstrap"),
-    ("raft::data_dir", "server::raft::store::data_dir"),
-    ("raft::failover", "server::raft::cluster::failover"),
-    ("raft::leadership", "server::raft::cluster::leadership"),
-    ("raft::machine_adapter", "server::raft::apply"),
-    ("raft::network", "server::raft::replication::network"),
-    ("raft::peers", "server::raft::transport::peers"),
-    ("raft::proposer", "server::raft::proposals::proposer"),
-    ("raft::reconfig", "server::raft::cluster::membership::reconfig"),
-    ("raft::recovery", "server::raft::apply::recovery"),
-    ("raft::snapshots", "server::raft::store::snapshots"),
-    ("raft::alarms", "server::raft::common::alarms"),
-    ("raft::election", "server::raft::cluster"),
-    ("raft::handle", "server::raft::service::handle"),
-    ("raft::maintenance", "server::raft::upkeep::maintenance"),
-    ("raft::membership", "server::raft::cluster::membership"),
-    ("raft::monitor", "server::raft::upkeep::monitor"),
-    ("raft::payloads::cache", "server::raft::apply::cache"),
-    ("raft::payloads", "server::raft::upkeep"),
-    ("raft::probes", "server::raft::cluster::probes"),
-    ("raft::transfer", "server::raft::replication::transfer"),
-    ("raft::transport::network", "server::raft::replication::network"),
-    ("cli::bootstrap", "cli::commands::serve::bootstrap"),
-    ("cli::serve", "cli::commands::serve"),
-    ("storage::home", "storage::data_dir"),
-    ("storage::wal::house", "storage::wal::manager"),
-    ("storage", "storage"),
-    // Also `client`.
-    ("cli", "cli"),
-    ("", "server::"),
-];
-
 /// Log targets start with the name of their crate, as in `wharf_server::raft`. A level may say `wharf::raft`.
 fn resolve(directive: &str) -> String {
-    let resolved = directive.trim().strip_prefix("wharf::").and_then(|path| {
-        MODULES.iter().find_map(|(public, module)| Some(format!("wharf_{module}{}", path.strip_prefix(public)?)))
-    });
-    resolved.unwrap_or_else(|| directive.to_owned())
+    match directive.trim().strip_prefix("wharf::") {
+        // `cli` also matches `client`.
+        Some(path) if path.starts_with("storage") || path.starts_with("cli") => format!("wharf_{path}"),
+        Some(path) => format!("wharf_server::{path}"),
+        None => directive.to_owned(),
+    }
 }
 
 /// Names of log fields: `info!({ field::NODE } = id, "ready")`.
@@ -264,8 +229,6 @@ pub mod metric {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
 
     #[test]
@@ -274,7 +237,6 @@ mod tests {
             ("info", "info"),
             ("openraft=info", "openraft=info"),
             ("wharf::raft=debug", "wharf_server::raft=debug"),
-            ("wharf::raft::proposer=trace", "wharf_server::raft::proposals::proposer=trace"),
             ("wharf::client::worker=debug", "wharf_client::worker=debug"),
             ("wharf::storage::wal=debug", "wharf_storage::wal=debug"),
             ("wharf_server::node=warn", "wharf_server::node=warn"),
@@ -282,14 +244,6 @@ mod tests {
             assert_eq!(resolve(directive), resolved);
         }
         assert!(filter("info,wharf::raft=debug").unwrap().to_string().contains("wharf_server::raft=debug"));
-    }
-
-    #[test]
-    fn every_listed_module_exists() {
-        for (_, module) in MODULES {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(module.replace("::", "/"));
-            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{module}");
-        }
     }
 
     #[test]

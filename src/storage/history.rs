@@ -40,13 +40,12 @@ use kv::{Kv, Source, Writes};
 use legacy::Legacy;
 pub use pattern::Pattern;
 use rows::Bounds;
-pub use rows::{Attempt, Failure, Finished, Gap, Row};
+pub use rows::{Attempt, Failure, Finished, Gap, Options, Row};
 pub use search::{Content, Filter, Found};
 use store::Store;
 pub use text::Text;
 use wharf_base::types::{Wall, limits};
 
-pub use crate::compat::history::*;
 use crate::disk::{Disk, RealDisk, SimDisk};
 
 #[derive(Debug, thiserror::Error)]

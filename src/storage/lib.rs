@@ -7,7 +7,6 @@
 //! file, the offset and a remedy. A failed sync is never retried.
 
 pub mod acknowledged;
-mod compat;
 pub mod data_dir;
 pub mod disk;
 pub mod error;
@@ -26,7 +25,6 @@ mod watermark;
 #[cfg(test)]
 mod fixtures;
 
-pub use compat::root::*;
 pub use data_dir::Storage;
 pub use error::Error;
 pub use identity::{ClusterId, Identity};

@@ -4,7 +4,6 @@
 use wharf_base::types::limits;
 
 use super::disk::Space;
-pub use crate::compat::space::*;
 
 /// The disk's status. Peers exchange the numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

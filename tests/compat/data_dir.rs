@@ -158,6 +158,22 @@ async fn snapshot_log_tail_and_history_are_intact() {
 }
 
 #[tokio::test]
+async fn old_data_is_refused_unchanged_without_the_flag() {
+    for release in ["0.1.0", "7af82eb", "ce2ef09", "46a4d3fb", "9ef1e450"] {
+        let mut node = Node::new(40);
+        node.upgrades_old_data = false;
+        node.unpack(&format!("{release}/data.tar.zst"));
+        let before = node.files();
+        let status = node.serve().ended(TIMEOUT).await;
+        assert!(status.is_some_and(|status| !status.success()), "{release}: {}", node.log());
+        assert!(node.log().contains("0.5.0") && node.log().contains("--upgrade-old-data"), "{}", node.log());
+        let after = node.files();
+        let changed: Vec<_> = before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)).collect();
+        assert!(changed.is_empty(), "{release}: {changed:?}");
+    }
+}
+
+#[tokio::test]
 async fn payload_files_scheduling_and_tokens_are_intact() {
     let node = Node::new(2);
     node.unpack("7af82eb/data.tar.zst");
@@ -166,14 +182,16 @@ async fn payload_files_scheduling_and_tokens_are_intact() {
 
 #[tokio::test]
 async fn a_backup_restores_intact() {
-    let node = Node::new(3);
+    let mut node = Node::new(3);
+    node.upgrades_old_data = false;
     node.restore("7af82eb/wharf.backup").await;
     assert_7af82eb_opens(node, &reads_without_history("7af82eb")).await;
 }
 
 #[tokio::test]
 async fn a_recovery_seed_opens_intact() {
-    let node = Node::new(4);
+    let mut node = Node::new(4);
+    node.upgrades_old_data = false;
     node.unpack("7af82eb/recovered.tar.zst");
     assert_7af82eb_opens(node, &reads_without_history("7af82eb")).await;
 }

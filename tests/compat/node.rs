@@ -1,5 +1,6 @@
 //! Runs a node of the current build on a release's files.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -29,13 +30,21 @@ pub struct Node {
     pub memory_limit_mib: Option<u64>,
     /// The node keeps the machine version of its data until `wharf cluster finalize`.
     pub holds_version: bool,
+    pub upgrades_old_data: bool,
 }
 
 impl Node {
     /// Each test passes another number, which selects its loopback address.
     pub fn new(number: u8) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Self { dir, host: format!("127.251.0.{number}"), token: None, memory_limit_mib: None, holds_version: false }
+        Self {
+            dir,
+            host: format!("127.251.0.{number}"),
+            token: None,
+            memory_limit_mib: None,
+            holds_version: false,
+            upgrades_old_data: true,
+        }
     }
 
     pub fn addr(&self) -> String {
@@ -52,6 +61,18 @@ impl Node {
 
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
+    }
+
+    /// The contents of every file in the data directory.
+    pub fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        let (mut files, mut pending) = (BTreeMap::new(), vec![self.data()]);
+        while let Some(path) = pending.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => pending.extend(entries.map(|entry| entry.unwrap().path())),
+                Err(_) => drop(files.insert(path.clone(), fs::read(&path).unwrap())),
+            }
+        }
+        files
     }
 
     pub fn log(&self) -> String {
@@ -71,7 +92,14 @@ impl Node {
 
     pub fn serve(&self) -> Process {
         let config = self.dir.path().join("wharf.toml");
-        fs::write(&config, format!("history.keep = '87600h'\nupgrade.hold_version = {}", self.holds_version)).unwrap();
+        fs::write(
+            &config,
+            format!(
+                "history.keep = '87600h'\nupgrade.hold_version = {}\nupgrade.old_data = {}",
+                self.holds_version, self.upgrades_old_data
+            ),
+        )
+        .unwrap();
         let limits = self.memory_limit_mib.map(|mib| format!("ulimit -c 0; ulimit -d {};", mib << 10));
         let mut serve = Command::new("sh");
         serve.arg("-ec").arg(limits.unwrap_or_default() + r#"exec "$0" "$@""#).args([BINARY, "serve"]);

@@ -57,7 +57,7 @@ async fn lines_are_normalized_and_keep_their_numbers() {
     assert_eq!(sh.run("wharf get q b-1 --payload | wc -c").await.ok(), "\u{feff}first\r".len().to_string());
 
     sh.write("wide", "\u{feff}one\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    sh.rejects("wharf submit q --lines < wide", 2, &["UTF-16", "save it as UTF-8"]).await;
+    sh.rejects("wharf submit q --lines < wide", 2, &["line 1", "save it as UTF-8"]).await;
     assert_eq!(sh.run("wharf queue show q -o json").await.json()["stats"]["ready"], 5);
 }
 
@@ -245,7 +245,7 @@ async fn every_command_checks_the_encoding_of_json_in_the_same_way() {
     let commands =
         ["submit q", "call q", "publish s", "signal q a s", "send q a m", "attr set a", "batch open b --queue q"];
     for command in commands.map(|command| format!("{command} {json}")).into_iter().chain(["retry q a".to_owned()]) {
-        for (file, why) in [("cp1252", "not valid UTF-8"), ("wide", "UTF-16")] {
+        for (file, why) in [("cp1252", "not valid UTF-8"), ("wide", "not valid UTF-8")] {
             sh.rejects(&format!("wharf {command} --file {file}"), 2, &[why]).await;
         }
     }

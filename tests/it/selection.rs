@@ -74,7 +74,8 @@ async fn retry_now_ends_backoffs_and_leaves_delays() {
     )
     .await;
     assert!(ctx.sh("wharf failures list").await.ok().contains("RETRYING"));
-    assert_eq!(ctx.sh("wharf failures list -o json").await.ok(), "[]");
+    assert_eq!(ctx.sh("wharf failures list -o json").await.json()[0]["condition"], "RETRYING");
+    assert_eq!(ctx.sh("wharf failures list --dead -o json").await.ok(), "[]");
     for command in ["wharf retry jobs --all --yes", "wharf failures retry jobs --yes"] {
         assert!(ctx.sh(command).await.err.contains("3 packages in a backoff"), "{command}");
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
+use wharf_base::proto::internal::snapshot_record::Record;
 use wharf_base::proto::internal::{PayloadLocation, SnapshotRecord};
 use wharf_base::types::stored::{PayloadFile, StoredPayload};
 use wharf_machine::command::{Batch, Command, Op};
@@ -30,6 +31,7 @@ pub struct Harness {
     pub ticks: u64,
     pub wall: u64,
     pub term: u64,
+    first_version: u32,
     log: Vec<Entry>,
     /// The session that got each fence, according to the effects.
     granted: BTreeMap<u64, String>,
@@ -41,8 +43,14 @@ pub const WALL_BEGIN: u64 = 1_767_225_600_000;
 
 impl Harness {
     pub fn new() -> Self {
+        Self::at(1)
+    }
+
+    /// Starts with an empty machine at this version.
+    pub fn at(first_version: u32) -> Self {
         Self {
-            machine: Machine::new(),
+            machine: machine_at(first_version),
+            first_version,
             ticks: 0,
             wall: WALL_BEGIN,
             term: 1,
@@ -131,7 +139,7 @@ impl Harness {
 
     /// Describes where a replay from a snapshot first diverges from a replay from scratch.
     fn first_divergence(&self, at: usize, snapshot: &[u8]) -> String {
-        let mut scratch = Machine::new();
+        let mut scratch = machine_at(self.first_version);
         for entry in &self.log[..at] {
             if let Err(why) = replay(&mut scratch, entry, "from scratch") {
                 return why;
@@ -162,7 +170,7 @@ impl Harness {
 
     /// Checks that a follower, which emits no deliveries or publications, has the same state and other output.
     fn check_without_deliveries(&self, end: &str) -> Result<(), String> {
-        let (mut leader, mut follower) = (Machine::new(), Machine::new());
+        let (mut leader, mut follower) = (machine_at(self.first_version), machine_at(self.first_version));
         follower.deliver(false);
         follower.listen(false);
         for entry in &self.log {
@@ -184,7 +192,7 @@ impl Harness {
 
     /// Checks that moving every payload to disk at once changes no result, even across a snapshot restore.
     fn check_with_payloads_on_disk(&self, end: &str) -> Result<(), String> {
-        let (mut machine, file) = (Machine::new(), PayloadFile::new(1, 0));
+        let (mut machine, file) = (machine_at(self.first_version), PayloadFile::new(1, 0));
         for (at, entry) in self.log.iter().enumerate() {
             replay(&mut machine, entry, "with payloads on disk")?;
             let (mut scan, mut bytes, mut found) = (Scan::new(0..u64::MAX), usize::MAX, Vec::new());
@@ -223,7 +231,7 @@ impl Harness {
     pub fn check_replay_every(&self, every: usize) -> Result<(), String> {
         let end = self.machine.freeze().hash();
         self.tracker.matches_snapshot(&snapshot_bytes(&self.machine))?;
-        let mut scratch = Machine::new();
+        let mut scratch = machine_at(self.first_version);
         let mut snapshots = Vec::new();
         for (at, entry) in self.log.iter().enumerate() {
             if at % every == 0 {
@@ -267,6 +275,16 @@ impl Harness {
 }
 
 /// A snapshot's records as text.
+/// An empty machine, without the revision that a command to raise its version would take.
+fn machine_at(version: u32) -> Machine {
+    let empty = snapshot_bytes(&Machine::new());
+    let mut rest = empty.as_slice();
+    let mut first = SnapshotRecord::decode_length_delimited(&mut rest).expect("decode the first record");
+    let Some(Record::Globals(globals)) = &mut first.record else { panic!("a snapshot begins with the globals") };
+    globals.version = version;
+    Machine::restore(&mut [&first.encode_length_delimited_to_vec(), rest].concat().as_slice()).expect("restore")
+}
+
 fn records(bytes: &[u8]) -> Vec<String> {
     let mut rest = bytes;
     let mut records = Vec::new();

@@ -63,7 +63,7 @@ pub struct Runner {
 impl Runner {
     pub fn new() -> Self {
         Self {
-            harness: Harness::new(),
+            harness: Harness::at(wharf_machine::version::CURRENT),
             workers: BTreeMap::new(),
             pending: Vec::new(),
             queue: String::new(),
@@ -170,6 +170,10 @@ impl goldenscript::Runner for Runner {
         }
         let out = match self.query(&line.name, &mut args)? {
             Some(out) => out,
+            None if line.name == "version" && self.harness.steps() == 0 => {
+                self.harness = Harness::at(args.word("version")?.parse()?);
+                String::new()
+            }
             None if line.name == "groups" => self.groups(&mut args)?,
             None if line.name == "steps" => self.steps(&mut args)?,
             None => self.drive(&line.name, &mut args)?.ok_or_else(|| format!("unknown command `{}`", line.name))?,

@@ -16,7 +16,7 @@ use wharf_machine::command::{Command, CreateQueue, NewPackage, Op, QueueSettings
 use wharf_server::node::listen;
 use wharf_server::raft::bootstrap::BootstrapNode;
 use wharf_server::raft::handle::Lane;
-use wharf_server::raft::snapshots::Blocking;
+use wharf_server::raft::Blocking;
 use wharf_server::raft::types::Member;
 use wharf_server::raft::{Handle, Options, Started, peer_server, start};
 use wharf_storage::data_dir::LockedDir;

@@ -14,7 +14,6 @@ pub mod chaos;
 pub mod checkers;
 pub mod cluster;
 pub mod commands;
-mod compat;
 pub mod history;
 pub mod mutants;
 pub mod persisted;
@@ -26,5 +25,3 @@ pub mod skip;
 pub mod threads;
 pub mod wait;
 pub mod workload;
-
-pub use crate::compat::root::*;

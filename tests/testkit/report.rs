@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::checkers::{self, Violation, accepted_fence, attributes, completed_once, invented, linearizable, lost};
 use super::history::{Answer, Event, History};
-pub use crate::compat::report::*;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

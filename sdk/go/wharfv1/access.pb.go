@@ -97,8 +97,7 @@ type Reference struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The queue that it sends to. Empty for an alert that only has a webhook.
 	Queue string `protobuf:"bytes,3,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The principal that last created or applied it. Empty for a batch, and if that happened without authentication or
-	// before machine version 6.
+	// The principal that last created or applied it. Empty for a batch, and if that happened without authentication.
 	Owner string `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"`
 	// It sends nothing, because its owner was revoked or has lost a permission that it needs. What an administrator created
 	// is never suspended.

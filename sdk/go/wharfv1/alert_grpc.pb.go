@@ -41,8 +41,7 @@ type AlertServiceClient interface {
 	// use `ApplyTopology`.
 	//
 	// Errors: ALREADY_EXISTS `ALERT_EXISTS` if the existing alert differs; NOT_FOUND `QUEUE_NOT_FOUND` if the monitored
-	// or destination queue does not exist; RESOURCE_EXHAUSTED `TOO_MANY_ALERTS` (1,000 per cluster); UNAVAILABLE
-	// `VERSION_TOO_LOW` for an HTTPS webhook until all members have reported that they support it.
+	// or destination queue does not exist; RESOURCE_EXHAUSTED `TOO_MANY_ALERTS` (1,000 per cluster).
 	CreateAlert(ctx context.Context, in *CreateAlertRequest, opts ...grpc.CallOption) (*CreateAlertResponse, error)
 	// Returns an alert with its current status.
 	//
@@ -132,8 +131,7 @@ type AlertServiceServer interface {
 	// use `ApplyTopology`.
 	//
 	// Errors: ALREADY_EXISTS `ALERT_EXISTS` if the existing alert differs; NOT_FOUND `QUEUE_NOT_FOUND` if the monitored
-	// or destination queue does not exist; RESOURCE_EXHAUSTED `TOO_MANY_ALERTS` (1,000 per cluster); UNAVAILABLE
-	// `VERSION_TOO_LOW` for an HTTPS webhook until all members have reported that they support it.
+	// or destination queue does not exist; RESOURCE_EXHAUSTED `TOO_MANY_ALERTS` (1,000 per cluster).
 	CreateAlert(context.Context, *CreateAlertRequest) (*CreateAlertResponse, error)
 	// Returns an alert with its current status.
 	//

@@ -794,7 +794,9 @@ func (x *DeleteBatchRequest) GetName() string {
 type DeleteBatchResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Cluster revision at which the request was served.
-	Revision      uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The batch as it was when it was deleted. If it has a `callback_id`, that package exists and is not affected.
+	Batch         *Batch `protobuf:"bytes,2,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -834,6 +836,13 @@ func (x *DeleteBatchResponse) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *DeleteBatchResponse) GetBatch() *Batch {
+	if x != nil {
+		return x.Batch
+	}
+	return nil
 }
 
 var File_wharf_v1_batch_proto protoreflect.FileDescriptor
@@ -898,9 +907,10 @@ const file_wharf_v1_batch_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12&\n" +
 	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"(\n" +
 	"\x12DeleteBatchRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"1\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"X\n" +
 	"\x13DeleteBatchResponse\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x04R\brevision2\xf5\x02\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12%\n" +
+	"\x05batch\x18\x02 \x01(\v2\x0f.wharf.v1.BatchR\x05batch2\xf5\x02\n" +
 	"\fBatchService\x12D\n" +
 	"\tOpenBatch\x12\x1a.wharf.v1.OpenBatchRequest\x1a\x1b.wharf.v1.OpenBatchResponse\x12D\n" +
 	"\tSealBatch\x12\x1a.wharf.v1.SealBatchRequest\x1a\x1b.wharf.v1.SealBatchResponse\x12A\n" +
@@ -951,21 +961,22 @@ var file_wharf_v1_batch_proto_depIdxs = []int32{
 	1,  // 7: wharf.v1.SealBatchResponse.batch:type_name -> wharf.v1.Batch
 	1,  // 8: wharf.v1.GetBatchResponse.batch:type_name -> wharf.v1.Batch
 	1,  // 9: wharf.v1.ListBatchesResponse.batches:type_name -> wharf.v1.Batch
-	2,  // 10: wharf.v1.BatchService.OpenBatch:input_type -> wharf.v1.OpenBatchRequest
-	4,  // 11: wharf.v1.BatchService.SealBatch:input_type -> wharf.v1.SealBatchRequest
-	6,  // 12: wharf.v1.BatchService.GetBatch:input_type -> wharf.v1.GetBatchRequest
-	8,  // 13: wharf.v1.BatchService.ListBatches:input_type -> wharf.v1.ListBatchesRequest
-	10, // 14: wharf.v1.BatchService.DeleteBatch:input_type -> wharf.v1.DeleteBatchRequest
-	3,  // 15: wharf.v1.BatchService.OpenBatch:output_type -> wharf.v1.OpenBatchResponse
-	5,  // 16: wharf.v1.BatchService.SealBatch:output_type -> wharf.v1.SealBatchResponse
-	7,  // 17: wharf.v1.BatchService.GetBatch:output_type -> wharf.v1.GetBatchResponse
-	9,  // 18: wharf.v1.BatchService.ListBatches:output_type -> wharf.v1.ListBatchesResponse
-	11, // 19: wharf.v1.BatchService.DeleteBatch:output_type -> wharf.v1.DeleteBatchResponse
-	15, // [15:20] is the sub-list for method output_type
-	10, // [10:15] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	1,  // 10: wharf.v1.DeleteBatchResponse.batch:type_name -> wharf.v1.Batch
+	2,  // 11: wharf.v1.BatchService.OpenBatch:input_type -> wharf.v1.OpenBatchRequest
+	4,  // 12: wharf.v1.BatchService.SealBatch:input_type -> wharf.v1.SealBatchRequest
+	6,  // 13: wharf.v1.BatchService.GetBatch:input_type -> wharf.v1.GetBatchRequest
+	8,  // 14: wharf.v1.BatchService.ListBatches:input_type -> wharf.v1.ListBatchesRequest
+	10, // 15: wharf.v1.BatchService.DeleteBatch:input_type -> wharf.v1.DeleteBatchRequest
+	3,  // 16: wharf.v1.BatchService.OpenBatch:output_type -> wharf.v1.OpenBatchResponse
+	5,  // 17: wharf.v1.BatchService.SealBatch:output_type -> wharf.v1.SealBatchResponse
+	7,  // 18: wharf.v1.BatchService.GetBatch:output_type -> wharf.v1.GetBatchResponse
+	9,  // 19: wharf.v1.BatchService.ListBatches:output_type -> wharf.v1.ListBatchesResponse
+	11, // 20: wharf.v1.BatchService.DeleteBatch:output_type -> wharf.v1.DeleteBatchResponse
+	16, // [16:21] is the sub-list for method output_type
+	11, // [11:16] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_batch_proto_init() }

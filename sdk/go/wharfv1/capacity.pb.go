@@ -293,7 +293,7 @@ func (x *ListQuotaPoliciesRequest) GetStaleOk() bool {
 // Response message for `ListQuotaPolicies`.
 type ListQuotaPoliciesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The policies. Empty before machine version 7.
+	// The policies.
 	Policies []*QuotaPolicy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
 	// Revision at which they were read.
 	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`

@@ -32,7 +32,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Manages the ceilings and submit rates of quotas, and which routes can refuse a publish. See `PackageService` for the
-// conventions and errors common to all services. Changes need machine version 7.
+// conventions and errors common to all services.
 //
 // The limits of a `Quota` admit new work. Accepted work continues up to the quota's ceiling. There, a completion, step
 // or checkpoint that needs space parks its package: it fails with `LEASE_LOST`, no attempt is spent, and the package is
@@ -102,7 +102,7 @@ func (c *capacityServiceClient) ListRoutePolicies(ctx context.Context, in *ListR
 // for forward compatibility.
 //
 // Manages the ceilings and submit rates of quotas, and which routes can refuse a publish. See `PackageService` for the
-// conventions and errors common to all services. Changes need machine version 7.
+// conventions and errors common to all services.
 //
 // The limits of a `Quota` admit new work. Accepted work continues up to the quota's ceiling. There, a completion, step
 // or checkpoint that needs space parks its package: it fails with `LEASE_LOST`, no attempt is spent, and the package is

@@ -32,8 +32,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Manages the groups of a queue. See `PackageService` for the conventions and errors common to all services. Changes need
-// machine version 7. A group need not have packages to get limits or to be paused.
+// Manages the groups of a queue. See `PackageService` for the conventions and errors common to all services. A group
+// need not have packages to get limits or to be paused.
 //
 // A pause stops deliveries. Submits are accepted, and packages that are already LEASED stay with their workers.
 type GroupServiceClient interface {
@@ -113,8 +113,8 @@ func (c *groupServiceClient) ReleaseAndPause(ctx context.Context, in *ReleaseAnd
 // All implementations must embed UnimplementedGroupServiceServer
 // for forward compatibility.
 //
-// Manages the groups of a queue. See `PackageService` for the conventions and errors common to all services. Changes need
-// machine version 7. A group need not have packages to get limits or to be paused.
+// Manages the groups of a queue. See `PackageService` for the conventions and errors common to all services. A group
+// need not have packages to get limits or to be paused.
 //
 // A pause stops deliveries. Submits are accepted, and packages that are already LEASED stay with their workers.
 type GroupServiceServer interface {

@@ -510,8 +510,10 @@ type JobHistory struct {
 	Gaps []*HistoryGap `protobuf:"bytes,4,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	// True if earlier runs may have been left out.
 	HasEarlierRuns bool `protobuf:"varint,5,opt,name=has_earlier_runs,json=hasEarlierRuns,proto3" json:"has_earlier_runs,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// How to submit it again.
+	Resubmission  *Resubmission `protobuf:"bytes,6,opt,name=resubmission,proto3" json:"resubmission,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobHistory) Reset() {
@@ -577,6 +579,13 @@ func (x *JobHistory) GetHasEarlierRuns() bool {
 		return x.HasEarlierRuns
 	}
 	return false
+}
+
+func (x *JobHistory) GetResubmission() *Resubmission {
+	if x != nil {
+		return x.Resubmission
+	}
+	return nil
 }
 
 // Response message for `GetJobHistory`.
@@ -710,14 +719,15 @@ const file_wharf_v1_history_proto_rawDesc = "" +
 	"\aattempt\x18\x01 \x01(\v2\x11.wharf.v1.AttemptR\aattempt\x12\x10\n" +
 	"\x03log\x18\x02 \x01(\tR\x03log\x12*\n" +
 	"\x11dropped_log_bytes\x18\x03 \x01(\x04R\x0fdroppedLogBytes\x125\n" +
-	"\flog_omission\x18\x04 \x01(\x0e2\x12.wharf.v1.OmissionR\vlogOmission\"\xf2\x01\n" +
+	"\flog_omission\x18\x04 \x01(\x0e2\x12.wharf.v1.OmissionR\vlogOmission\"\xae\x02\n" +
 	"\n" +
 	"JobHistory\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12=\n" +
 	"\x10payload_omission\x18\x02 \x01(\x0e2\x12.wharf.v1.OmissionR\x0fpayloadOmission\x12$\n" +
 	"\x04runs\x18\x03 \x03(\v2\x10.wharf.v1.JobRunR\x04runs\x12(\n" +
 	"\x04gaps\x18\x04 \x03(\v2\x14.wharf.v1.HistoryGapR\x04gaps\x12(\n" +
-	"\x10has_earlier_runs\x18\x05 \x01(\bR\x0ehasEarlierRuns\"\xc6\x01\n" +
+	"\x10has_earlier_runs\x18\x05 \x01(\bR\x0ehasEarlierRuns\x12:\n" +
+	"\fresubmission\x18\x06 \x01(\v2\x16.wharf.v1.ResubmissionR\fresubmission\"\xc6\x01\n" +
 	"\x15GetJobHistoryResponse\x12(\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x14.wharf.v1.JobHistoryR\x04jobs\x12(\n" +
 	"\x10has_earlier_jobs\x18\x02 \x01(\bR\x0ehasEarlierJobs\x12\x12\n" +
@@ -766,6 +776,7 @@ var file_wharf_v1_history_proto_goTypes = []any{
 	(*HistoryGap)(nil),            // 12: wharf.v1.HistoryGap
 	(*Attempt)(nil),               // 13: wharf.v1.Attempt
 	(*Package)(nil),               // 14: wharf.v1.Package
+	(*Resubmission)(nil),          // 15: wharf.v1.Resubmission
 }
 var file_wharf_v1_history_proto_depIdxs = []int32{
 	9,  // 0: wharf.v1.SearchHistoryRequest.since:type_name -> google.protobuf.Timestamp
@@ -783,16 +794,17 @@ var file_wharf_v1_history_proto_depIdxs = []int32{
 	0,  // 12: wharf.v1.JobHistory.payload_omission:type_name -> wharf.v1.Omission
 	4,  // 13: wharf.v1.JobHistory.runs:type_name -> wharf.v1.JobRun
 	12, // 14: wharf.v1.JobHistory.gaps:type_name -> wharf.v1.HistoryGap
-	5,  // 15: wharf.v1.GetJobHistoryResponse.jobs:type_name -> wharf.v1.JobHistory
-	1,  // 16: wharf.v1.HistoryService.SearchHistory:input_type -> wharf.v1.SearchHistoryRequest
-	3,  // 17: wharf.v1.HistoryService.GetJobHistory:input_type -> wharf.v1.GetJobHistoryRequest
-	2,  // 18: wharf.v1.HistoryService.SearchHistory:output_type -> wharf.v1.SearchHistoryResponse
-	6,  // 19: wharf.v1.HistoryService.GetJobHistory:output_type -> wharf.v1.GetJobHistoryResponse
-	18, // [18:20] is the sub-list for method output_type
-	16, // [16:18] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	15, // 15: wharf.v1.JobHistory.resubmission:type_name -> wharf.v1.Resubmission
+	5,  // 16: wharf.v1.GetJobHistoryResponse.jobs:type_name -> wharf.v1.JobHistory
+	1,  // 17: wharf.v1.HistoryService.SearchHistory:input_type -> wharf.v1.SearchHistoryRequest
+	3,  // 18: wharf.v1.HistoryService.GetJobHistory:input_type -> wharf.v1.GetJobHistoryRequest
+	2,  // 19: wharf.v1.HistoryService.SearchHistory:output_type -> wharf.v1.SearchHistoryResponse
+	6,  // 20: wharf.v1.HistoryService.GetJobHistory:output_type -> wharf.v1.GetJobHistoryResponse
+	19, // [19:21] is the sub-list for method output_type
+	17, // [17:19] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_history_proto_init() }

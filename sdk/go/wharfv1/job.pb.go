@@ -188,7 +188,9 @@ type GetJobResponse struct {
 	// Cluster revision at which the request was served.
 	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The state of the job: DEAD if `package` is a dead letter, and otherwise that of `package`.
-	State         State `protobuf:"varint,6,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
+	State State `protobuf:"varint,6,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
+	// How to submit it again. Unset if its record was removed.
+	Resubmission  *Resubmission `protobuf:"bytes,7,opt,name=resubmission,proto3" json:"resubmission,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -263,6 +265,13 @@ func (x *GetJobResponse) GetState() State {
 		return x.State
 	}
 	return State_STATE_UNSPECIFIED
+}
+
+func (x *GetJobResponse) GetResubmission() *Resubmission {
+	if x != nil {
+		return x.Resubmission
+	}
+	return nil
 }
 
 // Request message for `RetryJob`.
@@ -545,14 +554,15 @@ const file_wharf_v1_job_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x19\n" +
 	"\bstale_ok\x18\x03 \x01(\bR\astaleOk\x12!\n" +
 	"\fwith_payload\x18\x04 \x01(\bR\vwithPayload\x12\x1b\n" +
-	"\tfor_retry\x18\x05 \x01(\bR\bforRetry\"\xed\x01\n" +
+	"\tfor_retry\x18\x05 \x01(\bR\bforRetry\"\xa9\x02\n" +
 	"\x0eGetJobResponse\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x121\n" +
 	"\boriginal\x18\x02 \x01(\v2\x15.wharf.v1.JobIdentityR\boriginal\x12\x1c\n" +
 	"\tretriable\x18\x03 \x01(\bR\tretriable\x12\x1a\n" +
 	"\bstranded\x18\x04 \x01(\bR\bstranded\x12\x1a\n" +
 	"\brevision\x18\x05 \x01(\x04R\brevision\x12%\n" +
-	"\x05state\x18\x06 \x01(\x0e2\x0f.wharf.v1.StateR\x05state\"\x98\x01\n" +
+	"\x05state\x18\x06 \x01(\x0e2\x0f.wharf.v1.StateR\x05state\x12:\n" +
+	"\fresubmission\x18\a \x01(\v2\x16.wharf.v1.ResubmissionR\fresubmission\"\x98\x01\n" +
 	"\x0fRetryJobRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -607,26 +617,28 @@ var file_wharf_v1_job_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),  // 7: google.protobuf.Timestamp
 	(*Package)(nil),                // 8: wharf.v1.Package
 	(State)(0),                     // 9: wharf.v1.State
-	(*NewPackage)(nil),             // 10: wharf.v1.NewPackage
+	(*Resubmission)(nil),           // 10: wharf.v1.Resubmission
+	(*NewPackage)(nil),             // 11: wharf.v1.NewPackage
 }
 var file_wharf_v1_job_proto_depIdxs = []int32{
 	7,  // 0: wharf.v1.JobIdentity.create_time:type_name -> google.protobuf.Timestamp
 	8,  // 1: wharf.v1.GetJobResponse.package:type_name -> wharf.v1.Package
 	0,  // 2: wharf.v1.GetJobResponse.original:type_name -> wharf.v1.JobIdentity
 	9,  // 3: wharf.v1.GetJobResponse.state:type_name -> wharf.v1.State
-	8,  // 4: wharf.v1.RetryJobResponse.package:type_name -> wharf.v1.Package
-	10, // 5: wharf.v1.ReplacePackageRequest.replacement:type_name -> wharf.v1.NewPackage
-	1,  // 6: wharf.v1.JobService.GetJob:input_type -> wharf.v1.GetJobRequest
-	3,  // 7: wharf.v1.JobService.RetryJob:input_type -> wharf.v1.RetryJobRequest
-	5,  // 8: wharf.v1.JobService.ReplacePackage:input_type -> wharf.v1.ReplacePackageRequest
-	2,  // 9: wharf.v1.JobService.GetJob:output_type -> wharf.v1.GetJobResponse
-	4,  // 10: wharf.v1.JobService.RetryJob:output_type -> wharf.v1.RetryJobResponse
-	6,  // 11: wharf.v1.JobService.ReplacePackage:output_type -> wharf.v1.ReplacePackageResponse
-	9,  // [9:12] is the sub-list for method output_type
-	6,  // [6:9] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	10, // 4: wharf.v1.GetJobResponse.resubmission:type_name -> wharf.v1.Resubmission
+	8,  // 5: wharf.v1.RetryJobResponse.package:type_name -> wharf.v1.Package
+	11, // 6: wharf.v1.ReplacePackageRequest.replacement:type_name -> wharf.v1.NewPackage
+	1,  // 7: wharf.v1.JobService.GetJob:input_type -> wharf.v1.GetJobRequest
+	3,  // 8: wharf.v1.JobService.RetryJob:input_type -> wharf.v1.RetryJobRequest
+	5,  // 9: wharf.v1.JobService.ReplacePackage:input_type -> wharf.v1.ReplacePackageRequest
+	2,  // 10: wharf.v1.JobService.GetJob:output_type -> wharf.v1.GetJobResponse
+	4,  // 11: wharf.v1.JobService.RetryJob:output_type -> wharf.v1.RetryJobResponse
+	6,  // 12: wharf.v1.JobService.ReplacePackage:output_type -> wharf.v1.ReplacePackageResponse
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_job_proto_init() }

@@ -43,8 +43,7 @@ type JobServiceClient interface {
 	//
 	// Requires `manage`, and with a payload `read-payload`, on the queue of the current record and on the one where it will run.
 	//
-	// Errors: those of `RetryPackage`, those of `Submit` for a payload, and `VERSION_TOO_LOW` until an upgrade from a release
-	// without this service is finalized.
+	// Errors: those of `RetryPackage`, and those of `Submit` for a payload.
 	RetryJob(ctx context.Context, in *RetryJobRequest, opts ...grpc.CallOption) (*RetryJobResponse, error)
 	// Cancels an unfinished package and submits another, atomically. Unlike the other calls, it does not follow copies.
 	//
@@ -53,7 +52,7 @@ type JobServiceClient interface {
 	//
 	// Requires `manage` on `queue`, and the permissions to submit `replacement`.
 	//
-	// Errors: those of `CancelPackage` and `Submit`, `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate, and `VERSION_TOO_LOW`.
+	// Errors: those of `CancelPackage` and `Submit`, and `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate.
 	ReplacePackage(ctx context.Context, in *ReplacePackageRequest, opts ...grpc.CallOption) (*ReplacePackageResponse, error)
 }
 
@@ -112,8 +111,7 @@ type JobServiceServer interface {
 	//
 	// Requires `manage`, and with a payload `read-payload`, on the queue of the current record and on the one where it will run.
 	//
-	// Errors: those of `RetryPackage`, those of `Submit` for a payload, and `VERSION_TOO_LOW` until an upgrade from a release
-	// without this service is finalized.
+	// Errors: those of `RetryPackage`, and those of `Submit` for a payload.
 	RetryJob(context.Context, *RetryJobRequest) (*RetryJobResponse, error)
 	// Cancels an unfinished package and submits another, atomically. Unlike the other calls, it does not follow copies.
 	//
@@ -122,7 +120,7 @@ type JobServiceServer interface {
 	//
 	// Requires `manage` on `queue`, and the permissions to submit `replacement`.
 	//
-	// Errors: those of `CancelPackage` and `Submit`, `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate, and `VERSION_TOO_LOW`.
+	// Errors: those of `CancelPackage` and `Submit`, and `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate.
 	ReplacePackage(context.Context, *ReplacePackageRequest) (*ReplacePackageResponse, error)
 	mustEmbedUnimplementedJobServiceServer()
 }

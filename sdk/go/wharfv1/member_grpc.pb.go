@@ -32,7 +32,7 @@ const (
 // Changes the settings of members, which `ClusterService.GetStatus` reports. See `PackageService` for the conventions and
 // errors common to all services.
 //
-// Each call counts as a membership change (see `ClusterService`), and needs machine version 7.
+// Each call counts as a membership change (see `ClusterService`).
 type MemberServiceClient interface {
 	// Sets a member's priority. Leadership moves to the healthy, caught-up voter with the highest priority. Idempotent.
 	//
@@ -80,7 +80,7 @@ func (c *memberServiceClient) AddStandby(ctx context.Context, in *AddStandbyRequ
 // Changes the settings of members, which `ClusterService.GetStatus` reports. See `PackageService` for the conventions and
 // errors common to all services.
 //
-// Each call counts as a membership change (see `ClusterService`), and needs machine version 7.
+// Each call counts as a membership change (see `ClusterService`).
 type MemberServiceServer interface {
 	// Sets a member's priority. Leadership moves to the healthy, caught-up voter with the highest priority. Idempotent.
 	//

@@ -255,7 +255,7 @@ func (x Step_Type) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_Type.Descriptor instead.
 func (Step_Type) EnumDescriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{3, 0}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{4, 0}
 }
 
 // Whether the step has finished.
@@ -313,7 +313,7 @@ func (x Step_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Step_Status.Descriptor instead.
 func (Step_Status) EnumDescriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{3, 1}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{4, 1}
 }
 
 // Machine-readable reason.
@@ -459,7 +459,7 @@ func (x Reason_Code) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reason_Code.Descriptor instead.
 func (Reason_Code) EnumDescriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{38, 0}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{39, 0}
 }
 
 // A failed attempt. A cancellation with a reason is also recorded as a failure, with the cause RELEASED, the code
@@ -475,7 +475,9 @@ type Failure struct {
 	// When the failure was recorded.
 	Time *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
 	// Name of the worker that held the lease.
-	Worker        string `protobuf:"bytes,5,opt,name=worker,proto3" json:"worker,omitempty"`
+	Worker string `protobuf:"bytes,5,opt,name=worker,proto3" json:"worker,omitempty"`
+	// The line of `message` that names the error, at most 200 bytes.
+	Summary       string `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -543,6 +545,68 @@ func (x *Failure) GetWorker() string {
 		return x.Worker
 	}
 	return ""
+}
+
+func (x *Failure) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+// How to submit a job again. For a dead letter, this describes the job that died.
+type Resubmission struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The job as it was submitted, without its id and payload. An expiry time has become a time to live.
+	Package *NewPackage `protobuf:"bytes,1,opt,name=package,proto3" json:"package,omitempty"`
+	// What `package` lacks, each as a sentence for the user.
+	Differences   []string `protobuf:"bytes,2,rep,name=differences,proto3" json:"differences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Resubmission) Reset() {
+	*x = Resubmission{}
+	mi := &file_wharf_v1_package_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Resubmission) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Resubmission) ProtoMessage() {}
+
+func (x *Resubmission) ProtoReflect() protoreflect.Message {
+	mi := &file_wharf_v1_package_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Resubmission.ProtoReflect.Descriptor instead.
+func (*Resubmission) Descriptor() ([]byte, []int) {
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Resubmission) GetPackage() *NewPackage {
+	if x != nil {
+		return x.Package
+	}
+	return nil
+}
+
+func (x *Resubmission) GetDifferences() []string {
+	if x != nil {
+		return x.Differences
+	}
+	return nil
 }
 
 // A package as returned by the server. See `NewPackage` for details of the fields that the submitter sets.
@@ -629,7 +693,7 @@ type Package struct {
 
 func (x *Package) Reset() {
 	*x = Package{}
-	mi := &file_wharf_v1_package_proto_msgTypes[1]
+	mi := &file_wharf_v1_package_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -641,7 +705,7 @@ func (x *Package) String() string {
 func (*Package) ProtoMessage() {}
 
 func (x *Package) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[1]
+	mi := &file_wharf_v1_package_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -654,7 +718,7 @@ func (x *Package) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Package.ProtoReflect.Descriptor instead.
 func (*Package) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{1}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Package) GetQueue() string {
@@ -924,7 +988,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_wharf_v1_package_proto_msgTypes[2]
+	mi := &file_wharf_v1_package_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -936,7 +1000,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[2]
+	mi := &file_wharf_v1_package_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -949,7 +1013,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{2}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -1022,7 +1086,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_wharf_v1_package_proto_msgTypes[3]
+	mi := &file_wharf_v1_package_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1098,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[3]
+	mi := &file_wharf_v1_package_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1111,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{3}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Step) GetName() string {
@@ -1196,7 +1260,7 @@ type PackageRef struct {
 
 func (x *PackageRef) Reset() {
 	*x = PackageRef{}
-	mi := &file_wharf_v1_package_proto_msgTypes[4]
+	mi := &file_wharf_v1_package_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1208,7 +1272,7 @@ func (x *PackageRef) String() string {
 func (*PackageRef) ProtoMessage() {}
 
 func (x *PackageRef) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[4]
+	mi := &file_wharf_v1_package_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1221,7 +1285,7 @@ func (x *PackageRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackageRef.ProtoReflect.Descriptor instead.
 func (*PackageRef) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{4}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PackageRef) GetQueue() string {
@@ -1260,7 +1324,7 @@ type Input struct {
 
 func (x *Input) Reset() {
 	*x = Input{}
-	mi := &file_wharf_v1_package_proto_msgTypes[5]
+	mi := &file_wharf_v1_package_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1336,7 @@ func (x *Input) String() string {
 func (*Input) ProtoMessage() {}
 
 func (x *Input) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[5]
+	mi := &file_wharf_v1_package_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1349,7 @@ func (x *Input) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Input.ProtoReflect.Descriptor instead.
 func (*Input) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{5}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Input) GetQueue() string {
@@ -1343,7 +1407,7 @@ type Debounce struct {
 
 func (x *Debounce) Reset() {
 	*x = Debounce{}
-	mi := &file_wharf_v1_package_proto_msgTypes[6]
+	mi := &file_wharf_v1_package_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1419,7 @@ func (x *Debounce) String() string {
 func (*Debounce) ProtoMessage() {}
 
 func (x *Debounce) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[6]
+	mi := &file_wharf_v1_package_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1432,7 @@ func (x *Debounce) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Debounce.ProtoReflect.Descriptor instead.
 func (*Debounce) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{6}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Debounce) GetDelay() *durationpb.Duration {
@@ -1486,7 +1550,7 @@ type NewPackage struct {
 	Continuation bool `protobuf:"varint,21,opt,name=continuation,proto3" json:"continuation,omitempty"`
 	// Makes `unique_key` apply only among the packages of this `kind`, whether or not they set this field. A `debounce`
 	// replaces only a package with the same setting, and waits for any other. A repeated id is a duplicate with or without
-	// this field. It has no effect before machine version 7.
+	// this field.
 	UniquePerKind bool `protobuf:"varint,22,opt,name=unique_per_kind,json=uniquePerKind,proto3" json:"unique_per_kind,omitempty"`
 	// For a `continuation`: the `Delivery.depth` of the running job, plus 1. If usage is nearer to a ceiling than to its limit,
 	// the package is delivered before every priority and before a worker's other queues, deepest first. With 0, or above 200,
@@ -1498,7 +1562,7 @@ type NewPackage struct {
 
 func (x *NewPackage) Reset() {
 	*x = NewPackage{}
-	mi := &file_wharf_v1_package_proto_msgTypes[7]
+	mi := &file_wharf_v1_package_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1574,7 @@ func (x *NewPackage) String() string {
 func (*NewPackage) ProtoMessage() {}
 
 func (x *NewPackage) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[7]
+	mi := &file_wharf_v1_package_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1587,7 @@ func (x *NewPackage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPackage.ProtoReflect.Descriptor instead.
 func (*NewPackage) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{7}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NewPackage) GetQueue() string {
@@ -1759,7 +1823,7 @@ type SubmitRequest struct {
 
 func (x *SubmitRequest) Reset() {
 	*x = SubmitRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[8]
+	mi := &file_wharf_v1_package_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +1835,7 @@ func (x *SubmitRequest) String() string {
 func (*SubmitRequest) ProtoMessage() {}
 
 func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[8]
+	mi := &file_wharf_v1_package_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +1848,7 @@ func (x *SubmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitRequest.ProtoReflect.Descriptor instead.
 func (*SubmitRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{8}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SubmitRequest) GetPackages() []*NewPackage {
@@ -1824,7 +1888,7 @@ type SubmitResult struct {
 
 func (x *SubmitResult) Reset() {
 	*x = SubmitResult{}
-	mi := &file_wharf_v1_package_proto_msgTypes[9]
+	mi := &file_wharf_v1_package_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1836,7 +1900,7 @@ func (x *SubmitResult) String() string {
 func (*SubmitResult) ProtoMessage() {}
 
 func (x *SubmitResult) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[9]
+	mi := &file_wharf_v1_package_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1849,7 +1913,7 @@ func (x *SubmitResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResult.ProtoReflect.Descriptor instead.
 func (*SubmitResult) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{9}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SubmitResult) GetQueue() string {
@@ -1900,7 +1964,7 @@ type SubmitResponse struct {
 
 func (x *SubmitResponse) Reset() {
 	*x = SubmitResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[10]
+	mi := &file_wharf_v1_package_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +1976,7 @@ func (x *SubmitResponse) String() string {
 func (*SubmitResponse) ProtoMessage() {}
 
 func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[10]
+	mi := &file_wharf_v1_package_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +1989,7 @@ func (x *SubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitResponse.ProtoReflect.Descriptor instead.
 func (*SubmitResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{10}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SubmitResponse) GetResults() []*SubmitResult {
@@ -1958,7 +2022,7 @@ type SubmitStreamRequest struct {
 
 func (x *SubmitStreamRequest) Reset() {
 	*x = SubmitStreamRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[11]
+	mi := &file_wharf_v1_package_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1970,7 +2034,7 @@ func (x *SubmitStreamRequest) String() string {
 func (*SubmitStreamRequest) ProtoMessage() {}
 
 func (x *SubmitStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[11]
+	mi := &file_wharf_v1_package_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1983,7 +2047,7 @@ func (x *SubmitStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitStreamRequest.ProtoReflect.Descriptor instead.
 func (*SubmitStreamRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{11}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SubmitStreamRequest) GetSeq() uint64 {
@@ -2023,7 +2087,7 @@ type SubmitStreamResponse struct {
 
 func (x *SubmitStreamResponse) Reset() {
 	*x = SubmitStreamResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[12]
+	mi := &file_wharf_v1_package_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2035,7 +2099,7 @@ func (x *SubmitStreamResponse) String() string {
 func (*SubmitStreamResponse) ProtoMessage() {}
 
 func (x *SubmitStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[12]
+	mi := &file_wharf_v1_package_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2048,7 +2112,7 @@ func (x *SubmitStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubmitStreamResponse.ProtoReflect.Descriptor instead.
 func (*SubmitStreamResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{12}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SubmitStreamResponse) GetSeq() uint64 {
@@ -2090,7 +2154,7 @@ type GetPackageRequest struct {
 
 func (x *GetPackageRequest) Reset() {
 	*x = GetPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[13]
+	mi := &file_wharf_v1_package_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2102,7 +2166,7 @@ func (x *GetPackageRequest) String() string {
 func (*GetPackageRequest) ProtoMessage() {}
 
 func (x *GetPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[13]
+	mi := &file_wharf_v1_package_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2115,7 +2179,7 @@ func (x *GetPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPackageRequest.ProtoReflect.Descriptor instead.
 func (*GetPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{13}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetPackageRequest) GetQueue() string {
@@ -2159,7 +2223,7 @@ type GetPackageResponse struct {
 
 func (x *GetPackageResponse) Reset() {
 	*x = GetPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[14]
+	mi := &file_wharf_v1_package_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2235,7 @@ func (x *GetPackageResponse) String() string {
 func (*GetPackageResponse) ProtoMessage() {}
 
 func (x *GetPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[14]
+	mi := &file_wharf_v1_package_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2248,7 @@ func (x *GetPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPackageResponse.ProtoReflect.Descriptor instead.
 func (*GetPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{14}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetPackageResponse) GetPackage() *Package {
@@ -2226,7 +2290,7 @@ type ListPackagesRequest struct {
 
 func (x *ListPackagesRequest) Reset() {
 	*x = ListPackagesRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[15]
+	mi := &file_wharf_v1_package_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2302,7 @@ func (x *ListPackagesRequest) String() string {
 func (*ListPackagesRequest) ProtoMessage() {}
 
 func (x *ListPackagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[15]
+	mi := &file_wharf_v1_package_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2315,7 @@ func (x *ListPackagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPackagesRequest.ProtoReflect.Descriptor instead.
 func (*ListPackagesRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{15}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListPackagesRequest) GetQueue() string {
@@ -2318,7 +2382,7 @@ type ListPackagesResponse struct {
 
 func (x *ListPackagesResponse) Reset() {
 	*x = ListPackagesResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[16]
+	mi := &file_wharf_v1_package_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2330,7 +2394,7 @@ func (x *ListPackagesResponse) String() string {
 func (*ListPackagesResponse) ProtoMessage() {}
 
 func (x *ListPackagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[16]
+	mi := &file_wharf_v1_package_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2343,7 +2407,7 @@ func (x *ListPackagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPackagesResponse.ProtoReflect.Descriptor instead.
 func (*ListPackagesResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{16}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListPackagesResponse) GetPackages() []*Package {
@@ -2380,7 +2444,7 @@ type CallPackageRequest struct {
 
 func (x *CallPackageRequest) Reset() {
 	*x = CallPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[17]
+	mi := &file_wharf_v1_package_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2392,7 +2456,7 @@ func (x *CallPackageRequest) String() string {
 func (*CallPackageRequest) ProtoMessage() {}
 
 func (x *CallPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[17]
+	mi := &file_wharf_v1_package_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2405,7 +2469,7 @@ func (x *CallPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallPackageRequest.ProtoReflect.Descriptor instead.
 func (*CallPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{17}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CallPackageRequest) GetPackage() *NewPackage {
@@ -2436,7 +2500,7 @@ type CallPackageResponse struct {
 
 func (x *CallPackageResponse) Reset() {
 	*x = CallPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[18]
+	mi := &file_wharf_v1_package_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2448,7 +2512,7 @@ func (x *CallPackageResponse) String() string {
 func (*CallPackageResponse) ProtoMessage() {}
 
 func (x *CallPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[18]
+	mi := &file_wharf_v1_package_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2461,7 +2525,7 @@ func (x *CallPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallPackageResponse.ProtoReflect.Descriptor instead.
 func (*CallPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{18}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CallPackageResponse) GetPackage() *Package {
@@ -2491,7 +2555,7 @@ type WaitPackageRequest struct {
 
 func (x *WaitPackageRequest) Reset() {
 	*x = WaitPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[19]
+	mi := &file_wharf_v1_package_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2567,7 @@ func (x *WaitPackageRequest) String() string {
 func (*WaitPackageRequest) ProtoMessage() {}
 
 func (x *WaitPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[19]
+	mi := &file_wharf_v1_package_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2580,7 @@ func (x *WaitPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPackageRequest.ProtoReflect.Descriptor instead.
 func (*WaitPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{19}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WaitPackageRequest) GetQueue() string {
@@ -2547,7 +2611,7 @@ type WaitPackageResponse struct {
 
 func (x *WaitPackageResponse) Reset() {
 	*x = WaitPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[20]
+	mi := &file_wharf_v1_package_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2559,7 +2623,7 @@ func (x *WaitPackageResponse) String() string {
 func (*WaitPackageResponse) ProtoMessage() {}
 
 func (x *WaitPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[20]
+	mi := &file_wharf_v1_package_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2572,7 +2636,7 @@ func (x *WaitPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPackageResponse.ProtoReflect.Descriptor instead.
 func (*WaitPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{20}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *WaitPackageResponse) GetPackage() *Package {
@@ -2608,7 +2672,7 @@ type CancelPackageRequest struct {
 
 func (x *CancelPackageRequest) Reset() {
 	*x = CancelPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[21]
+	mi := &file_wharf_v1_package_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2684,7 @@ func (x *CancelPackageRequest) String() string {
 func (*CancelPackageRequest) ProtoMessage() {}
 
 func (x *CancelPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[21]
+	mi := &file_wharf_v1_package_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2697,7 @@ func (x *CancelPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPackageRequest.ProtoReflect.Descriptor instead.
 func (*CancelPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{21}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *CancelPackageRequest) GetQueue() string {
@@ -2684,7 +2748,7 @@ type CancelPackageResponse struct {
 
 func (x *CancelPackageResponse) Reset() {
 	*x = CancelPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[22]
+	mi := &file_wharf_v1_package_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2760,7 @@ func (x *CancelPackageResponse) String() string {
 func (*CancelPackageResponse) ProtoMessage() {}
 
 func (x *CancelPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[22]
+	mi := &file_wharf_v1_package_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2773,7 @@ func (x *CancelPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelPackageResponse.ProtoReflect.Descriptor instead.
 func (*CancelPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{22}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CancelPackageResponse) GetPackage() *Package {
@@ -2741,7 +2805,7 @@ type RetryPackageRequest struct {
 
 func (x *RetryPackageRequest) Reset() {
 	*x = RetryPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[23]
+	mi := &file_wharf_v1_package_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2817,7 @@ func (x *RetryPackageRequest) String() string {
 func (*RetryPackageRequest) ProtoMessage() {}
 
 func (x *RetryPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[23]
+	mi := &file_wharf_v1_package_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2830,7 @@ func (x *RetryPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryPackageRequest.ProtoReflect.Descriptor instead.
 func (*RetryPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{23}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RetryPackageRequest) GetQueue() string {
@@ -2803,7 +2867,7 @@ type RetryPackageResponse struct {
 
 func (x *RetryPackageResponse) Reset() {
 	*x = RetryPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[24]
+	mi := &file_wharf_v1_package_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2879,7 @@ func (x *RetryPackageResponse) String() string {
 func (*RetryPackageResponse) ProtoMessage() {}
 
 func (x *RetryPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[24]
+	mi := &file_wharf_v1_package_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2892,7 @@ func (x *RetryPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryPackageResponse.ProtoReflect.Descriptor instead.
 func (*RetryPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{24}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RetryPackageResponse) GetPackage() *Package {
@@ -2862,7 +2926,7 @@ type PurgePackagesRequest struct {
 
 func (x *PurgePackagesRequest) Reset() {
 	*x = PurgePackagesRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[25]
+	mi := &file_wharf_v1_package_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +2938,7 @@ func (x *PurgePackagesRequest) String() string {
 func (*PurgePackagesRequest) ProtoMessage() {}
 
 func (x *PurgePackagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[25]
+	mi := &file_wharf_v1_package_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +2951,7 @@ func (x *PurgePackagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgePackagesRequest.ProtoReflect.Descriptor instead.
 func (*PurgePackagesRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{25}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PurgePackagesRequest) GetQueue() string {
@@ -2933,7 +2997,7 @@ type PurgePackagesResponse struct {
 
 func (x *PurgePackagesResponse) Reset() {
 	*x = PurgePackagesResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[26]
+	mi := &file_wharf_v1_package_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2945,7 +3009,7 @@ func (x *PurgePackagesResponse) String() string {
 func (*PurgePackagesResponse) ProtoMessage() {}
 
 func (x *PurgePackagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[26]
+	mi := &file_wharf_v1_package_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2958,7 +3022,7 @@ func (x *PurgePackagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgePackagesResponse.ProtoReflect.Descriptor instead.
 func (*PurgePackagesResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{26}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PurgePackagesResponse) GetPurged() uint64 {
@@ -3000,7 +3064,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[27]
+	mi := &file_wharf_v1_package_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3012,7 +3076,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[27]
+	mi := &file_wharf_v1_package_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3025,7 +3089,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{27}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WatchRequest) GetQueue() string {
@@ -3073,7 +3137,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_wharf_v1_package_proto_msgTypes[28]
+	mi := &file_wharf_v1_package_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3085,7 +3149,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[28]
+	mi := &file_wharf_v1_package_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3098,7 +3162,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{28}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Event) GetRevision() uint64 {
@@ -3141,7 +3205,7 @@ type Bookmark struct {
 
 func (x *Bookmark) Reset() {
 	*x = Bookmark{}
-	mi := &file_wharf_v1_package_proto_msgTypes[29]
+	mi := &file_wharf_v1_package_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3153,7 +3217,7 @@ func (x *Bookmark) String() string {
 func (*Bookmark) ProtoMessage() {}
 
 func (x *Bookmark) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[29]
+	mi := &file_wharf_v1_package_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3166,7 +3230,7 @@ func (x *Bookmark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bookmark.ProtoReflect.Descriptor instead.
 func (*Bookmark) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{29}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Bookmark) GetRevision() uint64 {
@@ -3194,7 +3258,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[30]
+	mi := &file_wharf_v1_package_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3206,7 +3270,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[30]
+	mi := &file_wharf_v1_package_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3219,7 +3283,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{30}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WatchResponse) GetUpdate() isWatchResponse_Update {
@@ -3293,7 +3357,7 @@ type ListHistoryRequest struct {
 
 func (x *ListHistoryRequest) Reset() {
 	*x = ListHistoryRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[31]
+	mi := &file_wharf_v1_package_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3369,7 @@ func (x *ListHistoryRequest) String() string {
 func (*ListHistoryRequest) ProtoMessage() {}
 
 func (x *ListHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[31]
+	mi := &file_wharf_v1_package_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3382,7 @@ func (x *ListHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ListHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{31}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListHistoryRequest) GetQueue() string {
@@ -3394,7 +3458,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_wharf_v1_package_proto_msgTypes[32]
+	mi := &file_wharf_v1_package_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3470,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[32]
+	mi := &file_wharf_v1_package_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3483,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{32}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Attempt) GetFence() uint64 {
@@ -3506,14 +3570,16 @@ type HistoryEntry struct {
 	Package *Package `protobuf:"bytes,1,opt,name=package,proto3" json:"package,omitempty"`
 	// The latest 100 leases, oldest first. If the queue's `history` is FAILURES, only failed attempts and the last lease
 	// are included.
-	Attempts      []*Attempt `protobuf:"bytes,2,rep,name=attempts,proto3" json:"attempts,omitempty"`
+	Attempts []*Attempt `protobuf:"bytes,2,rep,name=attempts,proto3" json:"attempts,omitempty"`
+	// How to submit it again.
+	Resubmission  *Resubmission `protobuf:"bytes,3,opt,name=resubmission,proto3" json:"resubmission,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_wharf_v1_package_proto_msgTypes[33]
+	mi := &file_wharf_v1_package_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3591,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[33]
+	mi := &file_wharf_v1_package_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3604,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{33}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HistoryEntry) GetPackage() *Package {
@@ -3551,6 +3617,13 @@ func (x *HistoryEntry) GetPackage() *Package {
 func (x *HistoryEntry) GetAttempts() []*Attempt {
 	if x != nil {
 		return x.Attempts
+	}
+	return nil
+}
+
+func (x *HistoryEntry) GetResubmission() *Resubmission {
+	if x != nil {
+		return x.Resubmission
 	}
 	return nil
 }
@@ -3570,7 +3643,7 @@ type HistoryGap struct {
 
 func (x *HistoryGap) Reset() {
 	*x = HistoryGap{}
-	mi := &file_wharf_v1_package_proto_msgTypes[34]
+	mi := &file_wharf_v1_package_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +3655,7 @@ func (x *HistoryGap) String() string {
 func (*HistoryGap) ProtoMessage() {}
 
 func (x *HistoryGap) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[34]
+	mi := &file_wharf_v1_package_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +3668,7 @@ func (x *HistoryGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryGap.ProtoReflect.Descriptor instead.
 func (*HistoryGap) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{34}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *HistoryGap) GetFromRevision() uint64 {
@@ -3640,7 +3713,7 @@ type ListHistoryResponse struct {
 
 func (x *ListHistoryResponse) Reset() {
 	*x = ListHistoryResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[35]
+	mi := &file_wharf_v1_package_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3725,7 @@ func (x *ListHistoryResponse) String() string {
 func (*ListHistoryResponse) ProtoMessage() {}
 
 func (x *ListHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[35]
+	mi := &file_wharf_v1_package_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3738,7 @@ func (x *ListHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ListHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{35}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListHistoryResponse) GetEntries() []*HistoryEntry {
@@ -3723,7 +3796,7 @@ type ExplainPackageRequest struct {
 
 func (x *ExplainPackageRequest) Reset() {
 	*x = ExplainPackageRequest{}
-	mi := &file_wharf_v1_package_proto_msgTypes[36]
+	mi := &file_wharf_v1_package_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3808,7 @@ func (x *ExplainPackageRequest) String() string {
 func (*ExplainPackageRequest) ProtoMessage() {}
 
 func (x *ExplainPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[36]
+	mi := &file_wharf_v1_package_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3821,7 @@ func (x *ExplainPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPackageRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{36}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ExplainPackageRequest) GetQueue() string {
@@ -3780,7 +3853,7 @@ type ExplainPackageResponse struct {
 
 func (x *ExplainPackageResponse) Reset() {
 	*x = ExplainPackageResponse{}
-	mi := &file_wharf_v1_package_proto_msgTypes[37]
+	mi := &file_wharf_v1_package_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3792,7 +3865,7 @@ func (x *ExplainPackageResponse) String() string {
 func (*ExplainPackageResponse) ProtoMessage() {}
 
 func (x *ExplainPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[37]
+	mi := &file_wharf_v1_package_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3805,7 +3878,7 @@ func (x *ExplainPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPackageResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{37}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ExplainPackageResponse) GetState() State {
@@ -3844,7 +3917,7 @@ type Reason struct {
 
 func (x *Reason) Reset() {
 	*x = Reason{}
-	mi := &file_wharf_v1_package_proto_msgTypes[38]
+	mi := &file_wharf_v1_package_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3856,7 +3929,7 @@ func (x *Reason) String() string {
 func (*Reason) ProtoMessage() {}
 
 func (x *Reason) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_package_proto_msgTypes[38]
+	mi := &file_wharf_v1_package_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3869,7 +3942,7 @@ func (x *Reason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reason.ProtoReflect.Descriptor instead.
 func (*Reason) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_package_proto_rawDescGZIP(), []int{38}
+	return file_wharf_v1_package_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Reason) GetCode() Reason_Code {
@@ -3897,13 +3970,17 @@ var File_wharf_v1_package_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_package_proto_rawDesc = "" +
 	"\n" +
-	"\x16wharf/v1/package.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xa6\x01\n" +
+	"\x16wharf/v1/package.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\"\xc0\x01\n" +
 	"\aFailure\x12%\n" +
 	"\x05cause\x18\x01 \x01(\x0e2\x0f.wharf.v1.CauseR\x05cause\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04code\x18\x03 \x01(\tR\x04code\x12.\n" +
 	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
-	"\x06worker\x18\x05 \x01(\tR\x06worker\"\xda\n" +
+	"\x06worker\x18\x05 \x01(\tR\x06worker\x12\x18\n" +
+	"\asummary\x18\x06 \x01(\tR\asummary\"`\n" +
+	"\fResubmission\x12.\n" +
+	"\apackage\x18\x01 \x01(\v2\x14.wharf.v1.NewPackageR\apackage\x12 \n" +
+	"\vdifferences\x18\x02 \x03(\tR\vdifferences\"\xda\n" +
 	"\n" +
 	"\aPackage\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
@@ -4178,10 +4255,11 @@ const file_wharf_v1_package_proto_rawDesc = "" +
 	"\afailure\x18\t \x01(\v2\x11.wharf.v1.FailureR\afailure\x12<\n" +
 	"\frun_duration\x18\n" +
 	" \x01(\v2\x19.google.protobuf.DurationR\vrunDuration\x12\x16\n" +
-	"\x06number\x18\v \x01(\rR\x06number\"j\n" +
+	"\x06number\x18\v \x01(\rR\x06number\"\xa6\x01\n" +
 	"\fHistoryEntry\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12-\n" +
-	"\battempts\x18\x02 \x03(\v2\x11.wharf.v1.AttemptR\battempts\"\x82\x01\n" +
+	"\battempts\x18\x02 \x03(\v2\x11.wharf.v1.AttemptR\battempts\x12:\n" +
+	"\fresubmission\x18\x03 \x01(\v2\x16.wharf.v1.ResubmissionR\fresubmission\"\x82\x01\n" +
 	"\n" +
 	"HistoryGap\x12#\n" +
 	"\rfrom_revision\x18\x01 \x01(\x04R\ffromRevision\x12\x1f\n" +
@@ -4288,7 +4366,7 @@ func file_wharf_v1_package_proto_rawDescGZIP() []byte {
 }
 
 var file_wharf_v1_package_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_wharf_v1_package_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_wharf_v1_package_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_wharf_v1_package_proto_goTypes = []any{
 	(State)(0),                     // 0: wharf.v1.State
 	(Cause)(0),                     // 1: wharf.v1.Cause
@@ -4296,147 +4374,150 @@ var file_wharf_v1_package_proto_goTypes = []any{
 	(Step_Status)(0),               // 3: wharf.v1.Step.Status
 	(Reason_Code)(0),               // 4: wharf.v1.Reason.Code
 	(*Failure)(nil),                // 5: wharf.v1.Failure
-	(*Package)(nil),                // 6: wharf.v1.Package
-	(*Progress)(nil),               // 7: wharf.v1.Progress
-	(*Step)(nil),                   // 8: wharf.v1.Step
-	(*PackageRef)(nil),             // 9: wharf.v1.PackageRef
-	(*Input)(nil),                  // 10: wharf.v1.Input
-	(*Debounce)(nil),               // 11: wharf.v1.Debounce
-	(*NewPackage)(nil),             // 12: wharf.v1.NewPackage
-	(*SubmitRequest)(nil),          // 13: wharf.v1.SubmitRequest
-	(*SubmitResult)(nil),           // 14: wharf.v1.SubmitResult
-	(*SubmitResponse)(nil),         // 15: wharf.v1.SubmitResponse
-	(*SubmitStreamRequest)(nil),    // 16: wharf.v1.SubmitStreamRequest
-	(*SubmitStreamResponse)(nil),   // 17: wharf.v1.SubmitStreamResponse
-	(*GetPackageRequest)(nil),      // 18: wharf.v1.GetPackageRequest
-	(*GetPackageResponse)(nil),     // 19: wharf.v1.GetPackageResponse
-	(*ListPackagesRequest)(nil),    // 20: wharf.v1.ListPackagesRequest
-	(*ListPackagesResponse)(nil),   // 21: wharf.v1.ListPackagesResponse
-	(*CallPackageRequest)(nil),     // 22: wharf.v1.CallPackageRequest
-	(*CallPackageResponse)(nil),    // 23: wharf.v1.CallPackageResponse
-	(*WaitPackageRequest)(nil),     // 24: wharf.v1.WaitPackageRequest
-	(*WaitPackageResponse)(nil),    // 25: wharf.v1.WaitPackageResponse
-	(*CancelPackageRequest)(nil),   // 26: wharf.v1.CancelPackageRequest
-	(*CancelPackageResponse)(nil),  // 27: wharf.v1.CancelPackageResponse
-	(*RetryPackageRequest)(nil),    // 28: wharf.v1.RetryPackageRequest
-	(*RetryPackageResponse)(nil),   // 29: wharf.v1.RetryPackageResponse
-	(*PurgePackagesRequest)(nil),   // 30: wharf.v1.PurgePackagesRequest
-	(*PurgePackagesResponse)(nil),  // 31: wharf.v1.PurgePackagesResponse
-	(*WatchRequest)(nil),           // 32: wharf.v1.WatchRequest
-	(*Event)(nil),                  // 33: wharf.v1.Event
-	(*Bookmark)(nil),               // 34: wharf.v1.Bookmark
-	(*WatchResponse)(nil),          // 35: wharf.v1.WatchResponse
-	(*ListHistoryRequest)(nil),     // 36: wharf.v1.ListHistoryRequest
-	(*Attempt)(nil),                // 37: wharf.v1.Attempt
-	(*HistoryEntry)(nil),           // 38: wharf.v1.HistoryEntry
-	(*HistoryGap)(nil),             // 39: wharf.v1.HistoryGap
-	(*ListHistoryResponse)(nil),    // 40: wharf.v1.ListHistoryResponse
-	(*ExplainPackageRequest)(nil),  // 41: wharf.v1.ExplainPackageRequest
-	(*ExplainPackageResponse)(nil), // 42: wharf.v1.ExplainPackageResponse
-	(*Reason)(nil),                 // 43: wharf.v1.Reason
-	nil,                            // 44: wharf.v1.Package.LabelsEntry
-	nil,                            // 45: wharf.v1.NewPackage.LabelsEntry
-	nil,                            // 46: wharf.v1.ListPackagesRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),  // 47: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),    // 48: google.protobuf.Duration
-	(*status.Status)(nil),          // 49: google.rpc.Status
+	(*Resubmission)(nil),           // 6: wharf.v1.Resubmission
+	(*Package)(nil),                // 7: wharf.v1.Package
+	(*Progress)(nil),               // 8: wharf.v1.Progress
+	(*Step)(nil),                   // 9: wharf.v1.Step
+	(*PackageRef)(nil),             // 10: wharf.v1.PackageRef
+	(*Input)(nil),                  // 11: wharf.v1.Input
+	(*Debounce)(nil),               // 12: wharf.v1.Debounce
+	(*NewPackage)(nil),             // 13: wharf.v1.NewPackage
+	(*SubmitRequest)(nil),          // 14: wharf.v1.SubmitRequest
+	(*SubmitResult)(nil),           // 15: wharf.v1.SubmitResult
+	(*SubmitResponse)(nil),         // 16: wharf.v1.SubmitResponse
+	(*SubmitStreamRequest)(nil),    // 17: wharf.v1.SubmitStreamRequest
+	(*SubmitStreamResponse)(nil),   // 18: wharf.v1.SubmitStreamResponse
+	(*GetPackageRequest)(nil),      // 19: wharf.v1.GetPackageRequest
+	(*GetPackageResponse)(nil),     // 20: wharf.v1.GetPackageResponse
+	(*ListPackagesRequest)(nil),    // 21: wharf.v1.ListPackagesRequest
+	(*ListPackagesResponse)(nil),   // 22: wharf.v1.ListPackagesResponse
+	(*CallPackageRequest)(nil),     // 23: wharf.v1.CallPackageRequest
+	(*CallPackageResponse)(nil),    // 24: wharf.v1.CallPackageResponse
+	(*WaitPackageRequest)(nil),     // 25: wharf.v1.WaitPackageRequest
+	(*WaitPackageResponse)(nil),    // 26: wharf.v1.WaitPackageResponse
+	(*CancelPackageRequest)(nil),   // 27: wharf.v1.CancelPackageRequest
+	(*CancelPackageResponse)(nil),  // 28: wharf.v1.CancelPackageResponse
+	(*RetryPackageRequest)(nil),    // 29: wharf.v1.RetryPackageRequest
+	(*RetryPackageResponse)(nil),   // 30: wharf.v1.RetryPackageResponse
+	(*PurgePackagesRequest)(nil),   // 31: wharf.v1.PurgePackagesRequest
+	(*PurgePackagesResponse)(nil),  // 32: wharf.v1.PurgePackagesResponse
+	(*WatchRequest)(nil),           // 33: wharf.v1.WatchRequest
+	(*Event)(nil),                  // 34: wharf.v1.Event
+	(*Bookmark)(nil),               // 35: wharf.v1.Bookmark
+	(*WatchResponse)(nil),          // 36: wharf.v1.WatchResponse
+	(*ListHistoryRequest)(nil),     // 37: wharf.v1.ListHistoryRequest
+	(*Attempt)(nil),                // 38: wharf.v1.Attempt
+	(*HistoryEntry)(nil),           // 39: wharf.v1.HistoryEntry
+	(*HistoryGap)(nil),             // 40: wharf.v1.HistoryGap
+	(*ListHistoryResponse)(nil),    // 41: wharf.v1.ListHistoryResponse
+	(*ExplainPackageRequest)(nil),  // 42: wharf.v1.ExplainPackageRequest
+	(*ExplainPackageResponse)(nil), // 43: wharf.v1.ExplainPackageResponse
+	(*Reason)(nil),                 // 44: wharf.v1.Reason
+	nil,                            // 45: wharf.v1.Package.LabelsEntry
+	nil,                            // 46: wharf.v1.NewPackage.LabelsEntry
+	nil,                            // 47: wharf.v1.ListPackagesRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil),  // 48: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 49: google.protobuf.Duration
+	(*status.Status)(nil),          // 50: google.rpc.Status
 }
 var file_wharf_v1_package_proto_depIdxs = []int32{
 	1,  // 0: wharf.v1.Failure.cause:type_name -> wharf.v1.Cause
-	47, // 1: wharf.v1.Failure.time:type_name -> google.protobuf.Timestamp
-	44, // 2: wharf.v1.Package.labels:type_name -> wharf.v1.Package.LabelsEntry
-	47, // 3: wharf.v1.Package.not_before:type_name -> google.protobuf.Timestamp
-	47, // 4: wharf.v1.Package.expire_time:type_name -> google.protobuf.Timestamp
-	0,  // 5: wharf.v1.Package.state:type_name -> wharf.v1.State
-	47, // 6: wharf.v1.Package.lease_expire_time:type_name -> google.protobuf.Timestamp
-	47, // 7: wharf.v1.Package.create_time:type_name -> google.protobuf.Timestamp
-	47, // 8: wharf.v1.Package.finish_time:type_name -> google.protobuf.Timestamp
-	5,  // 9: wharf.v1.Package.last_failure:type_name -> wharf.v1.Failure
-	10, // 10: wharf.v1.Package.inputs:type_name -> wharf.v1.Input
-	7,  // 11: wharf.v1.Package.progress:type_name -> wharf.v1.Progress
-	47, // 12: wharf.v1.Progress.time:type_name -> google.protobuf.Timestamp
-	2,  // 13: wharf.v1.Step.type:type_name -> wharf.v1.Step.Type
-	3,  // 14: wharf.v1.Step.status:type_name -> wharf.v1.Step.Status
-	47, // 15: wharf.v1.Step.create_time:type_name -> google.protobuf.Timestamp
-	47, // 16: wharf.v1.Step.finish_time:type_name -> google.protobuf.Timestamp
-	47, // 17: wharf.v1.Step.due_time:type_name -> google.protobuf.Timestamp
-	9,  // 18: wharf.v1.Step.child:type_name -> wharf.v1.PackageRef
-	48, // 19: wharf.v1.Debounce.delay:type_name -> google.protobuf.Duration
-	48, // 20: wharf.v1.Debounce.max_wait:type_name -> google.protobuf.Duration
-	45, // 21: wharf.v1.NewPackage.labels:type_name -> wharf.v1.NewPackage.LabelsEntry
-	47, // 22: wharf.v1.NewPackage.not_before:type_name -> google.protobuf.Timestamp
-	48, // 23: wharf.v1.NewPackage.delay:type_name -> google.protobuf.Duration
-	47, // 24: wharf.v1.NewPackage.expire_time:type_name -> google.protobuf.Timestamp
-	48, // 25: wharf.v1.NewPackage.ttl:type_name -> google.protobuf.Duration
-	11, // 26: wharf.v1.NewPackage.debounce:type_name -> wharf.v1.Debounce
-	9,  // 27: wharf.v1.NewPackage.after:type_name -> wharf.v1.PackageRef
-	12, // 28: wharf.v1.SubmitRequest.packages:type_name -> wharf.v1.NewPackage
-	49, // 29: wharf.v1.SubmitResult.error:type_name -> google.rpc.Status
-	0,  // 30: wharf.v1.SubmitResult.state:type_name -> wharf.v1.State
-	14, // 31: wharf.v1.SubmitResponse.results:type_name -> wharf.v1.SubmitResult
-	12, // 32: wharf.v1.SubmitStreamRequest.packages:type_name -> wharf.v1.NewPackage
-	14, // 33: wharf.v1.SubmitStreamResponse.results:type_name -> wharf.v1.SubmitResult
-	6,  // 34: wharf.v1.GetPackageResponse.package:type_name -> wharf.v1.Package
-	0,  // 35: wharf.v1.ListPackagesRequest.states:type_name -> wharf.v1.State
-	46, // 36: wharf.v1.ListPackagesRequest.labels:type_name -> wharf.v1.ListPackagesRequest.LabelsEntry
-	6,  // 37: wharf.v1.ListPackagesResponse.packages:type_name -> wharf.v1.Package
-	12, // 38: wharf.v1.CallPackageRequest.package:type_name -> wharf.v1.NewPackage
-	6,  // 39: wharf.v1.CallPackageResponse.package:type_name -> wharf.v1.Package
-	6,  // 40: wharf.v1.WaitPackageResponse.package:type_name -> wharf.v1.Package
-	6,  // 41: wharf.v1.CancelPackageResponse.package:type_name -> wharf.v1.Package
-	6,  // 42: wharf.v1.RetryPackageResponse.package:type_name -> wharf.v1.Package
-	0,  // 43: wharf.v1.PurgePackagesRequest.states:type_name -> wharf.v1.State
-	0,  // 44: wharf.v1.WatchRequest.states:type_name -> wharf.v1.State
-	6,  // 45: wharf.v1.Event.package:type_name -> wharf.v1.Package
-	0,  // 46: wharf.v1.Event.from:type_name -> wharf.v1.State
-	1,  // 47: wharf.v1.Event.cause:type_name -> wharf.v1.Cause
-	33, // 48: wharf.v1.WatchResponse.event:type_name -> wharf.v1.Event
-	34, // 49: wharf.v1.WatchResponse.bookmark:type_name -> wharf.v1.Bookmark
-	47, // 50: wharf.v1.ListHistoryRequest.since:type_name -> google.protobuf.Timestamp
-	47, // 51: wharf.v1.ListHistoryRequest.until:type_name -> google.protobuf.Timestamp
-	47, // 52: wharf.v1.Attempt.begin_time:type_name -> google.protobuf.Timestamp
-	47, // 53: wharf.v1.Attempt.end_time:type_name -> google.protobuf.Timestamp
-	0,  // 54: wharf.v1.Attempt.state:type_name -> wharf.v1.State
-	1,  // 55: wharf.v1.Attempt.cause:type_name -> wharf.v1.Cause
-	5,  // 56: wharf.v1.Attempt.failure:type_name -> wharf.v1.Failure
-	48, // 57: wharf.v1.Attempt.run_duration:type_name -> google.protobuf.Duration
-	6,  // 58: wharf.v1.HistoryEntry.package:type_name -> wharf.v1.Package
-	37, // 59: wharf.v1.HistoryEntry.attempts:type_name -> wharf.v1.Attempt
-	47, // 60: wharf.v1.HistoryGap.time:type_name -> google.protobuf.Timestamp
-	38, // 61: wharf.v1.ListHistoryResponse.entries:type_name -> wharf.v1.HistoryEntry
-	39, // 62: wharf.v1.ListHistoryResponse.gaps:type_name -> wharf.v1.HistoryGap
-	0,  // 63: wharf.v1.ExplainPackageResponse.state:type_name -> wharf.v1.State
-	43, // 64: wharf.v1.ExplainPackageResponse.reasons:type_name -> wharf.v1.Reason
-	4,  // 65: wharf.v1.Reason.code:type_name -> wharf.v1.Reason.Code
-	13, // 66: wharf.v1.PackageService.Submit:input_type -> wharf.v1.SubmitRequest
-	16, // 67: wharf.v1.PackageService.SubmitStream:input_type -> wharf.v1.SubmitStreamRequest
-	18, // 68: wharf.v1.PackageService.GetPackage:input_type -> wharf.v1.GetPackageRequest
-	20, // 69: wharf.v1.PackageService.ListPackages:input_type -> wharf.v1.ListPackagesRequest
-	24, // 70: wharf.v1.PackageService.WaitPackage:input_type -> wharf.v1.WaitPackageRequest
-	22, // 71: wharf.v1.PackageService.CallPackage:input_type -> wharf.v1.CallPackageRequest
-	26, // 72: wharf.v1.PackageService.CancelPackage:input_type -> wharf.v1.CancelPackageRequest
-	28, // 73: wharf.v1.PackageService.RetryPackage:input_type -> wharf.v1.RetryPackageRequest
-	30, // 74: wharf.v1.PackageService.PurgePackages:input_type -> wharf.v1.PurgePackagesRequest
-	32, // 75: wharf.v1.PackageService.Watch:input_type -> wharf.v1.WatchRequest
-	36, // 76: wharf.v1.PackageService.ListHistory:input_type -> wharf.v1.ListHistoryRequest
-	41, // 77: wharf.v1.PackageService.ExplainPackage:input_type -> wharf.v1.ExplainPackageRequest
-	15, // 78: wharf.v1.PackageService.Submit:output_type -> wharf.v1.SubmitResponse
-	17, // 79: wharf.v1.PackageService.SubmitStream:output_type -> wharf.v1.SubmitStreamResponse
-	19, // 80: wharf.v1.PackageService.GetPackage:output_type -> wharf.v1.GetPackageResponse
-	21, // 81: wharf.v1.PackageService.ListPackages:output_type -> wharf.v1.ListPackagesResponse
-	25, // 82: wharf.v1.PackageService.WaitPackage:output_type -> wharf.v1.WaitPackageResponse
-	23, // 83: wharf.v1.PackageService.CallPackage:output_type -> wharf.v1.CallPackageResponse
-	27, // 84: wharf.v1.PackageService.CancelPackage:output_type -> wharf.v1.CancelPackageResponse
-	29, // 85: wharf.v1.PackageService.RetryPackage:output_type -> wharf.v1.RetryPackageResponse
-	31, // 86: wharf.v1.PackageService.PurgePackages:output_type -> wharf.v1.PurgePackagesResponse
-	35, // 87: wharf.v1.PackageService.Watch:output_type -> wharf.v1.WatchResponse
-	40, // 88: wharf.v1.PackageService.ListHistory:output_type -> wharf.v1.ListHistoryResponse
-	42, // 89: wharf.v1.PackageService.ExplainPackage:output_type -> wharf.v1.ExplainPackageResponse
-	78, // [78:90] is the sub-list for method output_type
-	66, // [66:78] is the sub-list for method input_type
-	66, // [66:66] is the sub-list for extension type_name
-	66, // [66:66] is the sub-list for extension extendee
-	0,  // [0:66] is the sub-list for field type_name
+	48, // 1: wharf.v1.Failure.time:type_name -> google.protobuf.Timestamp
+	13, // 2: wharf.v1.Resubmission.package:type_name -> wharf.v1.NewPackage
+	45, // 3: wharf.v1.Package.labels:type_name -> wharf.v1.Package.LabelsEntry
+	48, // 4: wharf.v1.Package.not_before:type_name -> google.protobuf.Timestamp
+	48, // 5: wharf.v1.Package.expire_time:type_name -> google.protobuf.Timestamp
+	0,  // 6: wharf.v1.Package.state:type_name -> wharf.v1.State
+	48, // 7: wharf.v1.Package.lease_expire_time:type_name -> google.protobuf.Timestamp
+	48, // 8: wharf.v1.Package.create_time:type_name -> google.protobuf.Timestamp
+	48, // 9: wharf.v1.Package.finish_time:type_name -> google.protobuf.Timestamp
+	5,  // 10: wharf.v1.Package.last_failure:type_name -> wharf.v1.Failure
+	11, // 11: wharf.v1.Package.inputs:type_name -> wharf.v1.Input
+	8,  // 12: wharf.v1.Package.progress:type_name -> wharf.v1.Progress
+	48, // 13: wharf.v1.Progress.time:type_name -> google.protobuf.Timestamp
+	2,  // 14: wharf.v1.Step.type:type_name -> wharf.v1.Step.Type
+	3,  // 15: wharf.v1.Step.status:type_name -> wharf.v1.Step.Status
+	48, // 16: wharf.v1.Step.create_time:type_name -> google.protobuf.Timestamp
+	48, // 17: wharf.v1.Step.finish_time:type_name -> google.protobuf.Timestamp
+	48, // 18: wharf.v1.Step.due_time:type_name -> google.protobuf.Timestamp
+	10, // 19: wharf.v1.Step.child:type_name -> wharf.v1.PackageRef
+	49, // 20: wharf.v1.Debounce.delay:type_name -> google.protobuf.Duration
+	49, // 21: wharf.v1.Debounce.max_wait:type_name -> google.protobuf.Duration
+	46, // 22: wharf.v1.NewPackage.labels:type_name -> wharf.v1.NewPackage.LabelsEntry
+	48, // 23: wharf.v1.NewPackage.not_before:type_name -> google.protobuf.Timestamp
+	49, // 24: wharf.v1.NewPackage.delay:type_name -> google.protobuf.Duration
+	48, // 25: wharf.v1.NewPackage.expire_time:type_name -> google.protobuf.Timestamp
+	49, // 26: wharf.v1.NewPackage.ttl:type_name -> google.protobuf.Duration
+	12, // 27: wharf.v1.NewPackage.debounce:type_name -> wharf.v1.Debounce
+	10, // 28: wharf.v1.NewPackage.after:type_name -> wharf.v1.PackageRef
+	13, // 29: wharf.v1.SubmitRequest.packages:type_name -> wharf.v1.NewPackage
+	50, // 30: wharf.v1.SubmitResult.error:type_name -> google.rpc.Status
+	0,  // 31: wharf.v1.SubmitResult.state:type_name -> wharf.v1.State
+	15, // 32: wharf.v1.SubmitResponse.results:type_name -> wharf.v1.SubmitResult
+	13, // 33: wharf.v1.SubmitStreamRequest.packages:type_name -> wharf.v1.NewPackage
+	15, // 34: wharf.v1.SubmitStreamResponse.results:type_name -> wharf.v1.SubmitResult
+	7,  // 35: wharf.v1.GetPackageResponse.package:type_name -> wharf.v1.Package
+	0,  // 36: wharf.v1.ListPackagesRequest.states:type_name -> wharf.v1.State
+	47, // 37: wharf.v1.ListPackagesRequest.labels:type_name -> wharf.v1.ListPackagesRequest.LabelsEntry
+	7,  // 38: wharf.v1.ListPackagesResponse.packages:type_name -> wharf.v1.Package
+	13, // 39: wharf.v1.CallPackageRequest.package:type_name -> wharf.v1.NewPackage
+	7,  // 40: wharf.v1.CallPackageResponse.package:type_name -> wharf.v1.Package
+	7,  // 41: wharf.v1.WaitPackageResponse.package:type_name -> wharf.v1.Package
+	7,  // 42: wharf.v1.CancelPackageResponse.package:type_name -> wharf.v1.Package
+	7,  // 43: wharf.v1.RetryPackageResponse.package:type_name -> wharf.v1.Package
+	0,  // 44: wharf.v1.PurgePackagesRequest.states:type_name -> wharf.v1.State
+	0,  // 45: wharf.v1.WatchRequest.states:type_name -> wharf.v1.State
+	7,  // 46: wharf.v1.Event.package:type_name -> wharf.v1.Package
+	0,  // 47: wharf.v1.Event.from:type_name -> wharf.v1.State
+	1,  // 48: wharf.v1.Event.cause:type_name -> wharf.v1.Cause
+	34, // 49: wharf.v1.WatchResponse.event:type_name -> wharf.v1.Event
+	35, // 50: wharf.v1.WatchResponse.bookmark:type_name -> wharf.v1.Bookmark
+	48, // 51: wharf.v1.ListHistoryRequest.since:type_name -> google.protobuf.Timestamp
+	48, // 52: wharf.v1.ListHistoryRequest.until:type_name -> google.protobuf.Timestamp
+	48, // 53: wharf.v1.Attempt.begin_time:type_name -> google.protobuf.Timestamp
+	48, // 54: wharf.v1.Attempt.end_time:type_name -> google.protobuf.Timestamp
+	0,  // 55: wharf.v1.Attempt.state:type_name -> wharf.v1.State
+	1,  // 56: wharf.v1.Attempt.cause:type_name -> wharf.v1.Cause
+	5,  // 57: wharf.v1.Attempt.failure:type_name -> wharf.v1.Failure
+	49, // 58: wharf.v1.Attempt.run_duration:type_name -> google.protobuf.Duration
+	7,  // 59: wharf.v1.HistoryEntry.package:type_name -> wharf.v1.Package
+	38, // 60: wharf.v1.HistoryEntry.attempts:type_name -> wharf.v1.Attempt
+	6,  // 61: wharf.v1.HistoryEntry.resubmission:type_name -> wharf.v1.Resubmission
+	48, // 62: wharf.v1.HistoryGap.time:type_name -> google.protobuf.Timestamp
+	39, // 63: wharf.v1.ListHistoryResponse.entries:type_name -> wharf.v1.HistoryEntry
+	40, // 64: wharf.v1.ListHistoryResponse.gaps:type_name -> wharf.v1.HistoryGap
+	0,  // 65: wharf.v1.ExplainPackageResponse.state:type_name -> wharf.v1.State
+	44, // 66: wharf.v1.ExplainPackageResponse.reasons:type_name -> wharf.v1.Reason
+	4,  // 67: wharf.v1.Reason.code:type_name -> wharf.v1.Reason.Code
+	14, // 68: wharf.v1.PackageService.Submit:input_type -> wharf.v1.SubmitRequest
+	17, // 69: wharf.v1.PackageService.SubmitStream:input_type -> wharf.v1.SubmitStreamRequest
+	19, // 70: wharf.v1.PackageService.GetPackage:input_type -> wharf.v1.GetPackageRequest
+	21, // 71: wharf.v1.PackageService.ListPackages:input_type -> wharf.v1.ListPackagesRequest
+	25, // 72: wharf.v1.PackageService.WaitPackage:input_type -> wharf.v1.WaitPackageRequest
+	23, // 73: wharf.v1.PackageService.CallPackage:input_type -> wharf.v1.CallPackageRequest
+	27, // 74: wharf.v1.PackageService.CancelPackage:input_type -> wharf.v1.CancelPackageRequest
+	29, // 75: wharf.v1.PackageService.RetryPackage:input_type -> wharf.v1.RetryPackageRequest
+	31, // 76: wharf.v1.PackageService.PurgePackages:input_type -> wharf.v1.PurgePackagesRequest
+	33, // 77: wharf.v1.PackageService.Watch:input_type -> wharf.v1.WatchRequest
+	37, // 78: wharf.v1.PackageService.ListHistory:input_type -> wharf.v1.ListHistoryRequest
+	42, // 79: wharf.v1.PackageService.ExplainPackage:input_type -> wharf.v1.ExplainPackageRequest
+	16, // 80: wharf.v1.PackageService.Submit:output_type -> wharf.v1.SubmitResponse
+	18, // 81: wharf.v1.PackageService.SubmitStream:output_type -> wharf.v1.SubmitStreamResponse
+	20, // 82: wharf.v1.PackageService.GetPackage:output_type -> wharf.v1.GetPackageResponse
+	22, // 83: wharf.v1.PackageService.ListPackages:output_type -> wharf.v1.ListPackagesResponse
+	26, // 84: wharf.v1.PackageService.WaitPackage:output_type -> wharf.v1.WaitPackageResponse
+	24, // 85: wharf.v1.PackageService.CallPackage:output_type -> wharf.v1.CallPackageResponse
+	28, // 86: wharf.v1.PackageService.CancelPackage:output_type -> wharf.v1.CancelPackageResponse
+	30, // 87: wharf.v1.PackageService.RetryPackage:output_type -> wharf.v1.RetryPackageResponse
+	32, // 88: wharf.v1.PackageService.PurgePackages:output_type -> wharf.v1.PurgePackagesResponse
+	36, // 89: wharf.v1.PackageService.Watch:output_type -> wharf.v1.WatchResponse
+	41, // 90: wharf.v1.PackageService.ListHistory:output_type -> wharf.v1.ListHistoryResponse
+	43, // 91: wharf.v1.PackageService.ExplainPackage:output_type -> wharf.v1.ExplainPackageResponse
+	80, // [80:92] is the sub-list for method output_type
+	68, // [68:80] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_package_proto_init() }
@@ -4444,15 +4525,15 @@ func file_wharf_v1_package_proto_init() {
 	if File_wharf_v1_package_proto != nil {
 		return
 	}
-	file_wharf_v1_package_proto_msgTypes[7].OneofWrappers = []any{
+	file_wharf_v1_package_proto_msgTypes[8].OneofWrappers = []any{
 		(*NewPackage_NotBefore)(nil),
 		(*NewPackage_Delay)(nil),
 		(*NewPackage_ExpireTime)(nil),
 		(*NewPackage_Ttl)(nil),
 	}
-	file_wharf_v1_package_proto_msgTypes[21].OneofWrappers = []any{}
-	file_wharf_v1_package_proto_msgTypes[23].OneofWrappers = []any{}
-	file_wharf_v1_package_proto_msgTypes[30].OneofWrappers = []any{
+	file_wharf_v1_package_proto_msgTypes[22].OneofWrappers = []any{}
+	file_wharf_v1_package_proto_msgTypes[24].OneofWrappers = []any{}
+	file_wharf_v1_package_proto_msgTypes[31].OneofWrappers = []any{
 		(*WatchResponse_Event)(nil),
 		(*WatchResponse_Bookmark)(nil),
 	}
@@ -4462,7 +4543,7 @@ func file_wharf_v1_package_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wharf_v1_package_proto_rawDesc), len(file_wharf_v1_package_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   42,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -91,7 +91,7 @@ const (
 	Worker_STATUS_UNSPECIFIED Worker_Status = 0
 	// The session has an open stream or a `LeasePackages` call in progress.
 	Worker_ATTACHED Worker_Status = 1
-	// The session has no open stream and no call in progress.
+	// The session has no open stream and no call in progress. This includes a draining worker whose stream has broken.
 	Worker_DETACHED Worker_Status = 2
 	// The session receives no new packages and closes once it holds no leases.
 	Worker_DRAINING Worker_Status = 3
@@ -298,16 +298,16 @@ type QueueSettings struct {
 	// version 7.
 	KindConcurrency *KindConcurrency `protobuf:"bytes,28,opt,name=kind_concurrency,json=kindConcurrency,proto3" json:"kind_concurrency,omitempty"`
 	// Limits of single groups. An update replaces all entries, and `UpdateGroup` changes one. Creating or declaring an
-	// existing queue without this field keeps them. Needs machine version 7.
+	// existing queue without this field keeps them.
 	Groups *LimitsByGroup `protobuf:"bytes,29,opt,name=groups,proto3" json:"groups,omitempty"`
 	// Declares that packages of one kind need the same space for their children and results. While one is parked, the others are then
-	// parked before they start, instead of running and being refused. Default: false. Needs machine version 9.
+	// parked before they start, instead of running and being refused. Default: false.
 	ParkBacklog *bool `protobuf:"varint,30,opt,name=park_backlog,json=parkBacklog,proto3,oneof" json:"park_backlog,omitempty"`
 	// Purge DEAD packages and dead letters this long after they died. It applies to those that the queue stores, and to its own jobs
-	// in dead-letter queues. Positive and at most 3,650 days. Default: never. Needs machine version 9.
+	// in dead-letter queues. Positive and at most 3,650 days. Default: never.
 	KeepDead *durationpb.Duration `protobuf:"bytes,31,opt,name=keep_dead,json=keepDead,proto3" json:"keep_dead,omitempty"`
 	// Record every package, whatever `history` says, with its payload and its handlers' logs (see `HistoryService`). They remain until
-	// the history expires, even after a purge. Default: false. Needs machine version 9.
+	// the history expires, even after a purge. Default: false.
 	HistoryDetails *bool `protobuf:"varint,32,opt,name=history_details,json=historyDetails,proto3,oneof" json:"history_details,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache

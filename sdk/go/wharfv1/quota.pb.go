@@ -119,8 +119,13 @@ type QuotaUsage struct {
 	// Ids of removed packages that are still within their `dedup_window`.
 	RememberedIds uint64 `protobuf:"varint,5,opt,name=remembered_ids,json=rememberedIds,proto3" json:"remembered_ids,omitempty"`
 	// The limit that refuses an average package: `packages`, `bytes`, `memory` (the quota's share of the memory
-	// budget) or `ids` (its share of the deduplication budget). Empty if there is none.
-	Exhausted     string `protobuf:"bytes,6,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
+	// budget), `ids` (its share of the deduplication budget) or `rate`. Otherwise `queues`, if no queue can be created. Empty
+	// if there is none. Only the leader knows of `rate`, so a request with `stale_ok` can miss it.
+	Exhausted string `protobuf:"bytes,6,opt,name=exhausted,proto3" json:"exhausted,omitempty"`
+	// If `exhausted` is set: what is refused, for the user.
+	Problem string `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"`
+	// If `exhausted` is set: what to do about it.
+	Remedy        string `protobuf:"bytes,8,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -193,6 +198,20 @@ func (x *QuotaUsage) GetRememberedIds() uint64 {
 func (x *QuotaUsage) GetExhausted() string {
 	if x != nil {
 		return x.Exhausted
+	}
+	return ""
+}
+
+func (x *QuotaUsage) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *QuotaUsage) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
 	}
 	return ""
 }
@@ -515,7 +534,7 @@ const file_wharf_v1_quota_proto_rawDesc = "" +
 	"\r_max_packagesB\f\n" +
 	"\n" +
 	"_max_bytesB\r\n" +
-	"\v_max_queues\"\xc2\x01\n" +
+	"\v_max_queues\"\xf4\x01\n" +
 	"\n" +
 	"QuotaUsage\x12\x1a\n" +
 	"\bpackages\x18\x01 \x01(\x04R\bpackages\x12\x14\n" +
@@ -523,7 +542,9 @@ const file_wharf_v1_quota_proto_rawDesc = "" +
 	"\x06queues\x18\x03 \x01(\x04R\x06queues\x12%\n" +
 	"\x0efinished_bytes\x18\x04 \x01(\x04R\rfinishedBytes\x12%\n" +
 	"\x0eremembered_ids\x18\x05 \x01(\x04R\rrememberedIds\x12\x1c\n" +
-	"\texhausted\x18\x06 \x01(\tR\texhausted\"8\n" +
+	"\texhausted\x18\x06 \x01(\tR\texhausted\x12\x18\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\x12\x16\n" +
+	"\x06remedy\x18\b \x01(\tR\x06remedy\"8\n" +
 	"\x0fSetQuotaRequest\x12%\n" +
 	"\x05quota\x18\x01 \x01(\v2\x0f.wharf.v1.QuotaR\x05quota\"U\n" +
 	"\x10SetQuotaResponse\x12%\n" +

@@ -29,7 +29,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // A handler registers *undos* with `Observation.undo`. Each is a RUN step that stays PENDING unless the package is rolled back. See
-// `PackageService` for the conventions and errors common to all services. All of this needs machine version 8.
+// `PackageService` for the conventions and errors common to all services.
 //
 // A rollback is started by `StartRollback`, or by the cluster when a package that has an undo is cancelled and no handler
 // is running it. It is final. The package's unfinished and dead children are cancelled, its other waits end, and it loses its expiry
@@ -74,7 +74,7 @@ func (c *rollbackServiceClient) StartRollback(ctx context.Context, in *StartRoll
 // for forward compatibility.
 //
 // A handler registers *undos* with `Observation.undo`. Each is a RUN step that stays PENDING unless the package is rolled back. See
-// `PackageService` for the conventions and errors common to all services. All of this needs machine version 8.
+// `PackageService` for the conventions and errors common to all services.
 //
 // A rollback is started by `StartRollback`, or by the cluster when a package that has an undo is cancelled and no handler
 // is running it. It is final. The package's unfinished and dead children are cancelled, its other waits end, and it loses its expiry

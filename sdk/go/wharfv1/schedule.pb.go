@@ -121,8 +121,14 @@ type Schedule struct {
 	Revision uint64 `protobuf:"varint,16,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Output only. True if the payload was withheld.
 	Redacted bool `protobuf:"varint,17,opt,name=redacted,proto3" json:"redacted,omitempty"`
-	// Output only. Set while the latest package waits because a worker could not run it: the reason that the worker gave.
-	Unrunnable    string `protobuf:"bytes,18,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
+	// Output only. Set while the latest package waits because the workers of its queue cannot run it: the reason.
+	Unrunnable string `protobuf:"bytes,18,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
+	// Output only. Queue of the package `last_id`.
+	LastQueue string `protobuf:"bytes,19,opt,name=last_queue,json=lastQueue,proto3" json:"last_queue,omitempty"`
+	// Output only. The principal with whose permissions it runs. Empty if it was written without authentication.
+	Owner string `protobuf:"bytes,20,opt,name=owner,proto3" json:"owner,omitempty"`
+	// Output only. True if its occurrences fail because `owner` was revoked or has lost a permission.
+	Suspended     bool `protobuf:"varint,21,opt,name=suspended,proto3" json:"suspended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -294,6 +300,27 @@ func (x *Schedule) GetUnrunnable() string {
 	return ""
 }
 
+func (x *Schedule) GetLastQueue() string {
+	if x != nil {
+		return x.LastQueue
+	}
+	return ""
+}
+
+func (x *Schedule) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Schedule) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
+}
+
 type isSchedule_When interface {
 	isSchedule_When()
 }
@@ -324,7 +351,13 @@ type CreateScheduleRequest struct {
 	// If true, an existing schedule with another definition is updated. It keeps its counts, and stays paused if it was.
 	Replace bool `protobuf:"varint,2,opt,name=replace,proto3" json:"replace,omitempty"`
 	// If true, the schedule is also paused, before any occurrence can run.
-	Paused        bool `protobuf:"varint,3,opt,name=paused,proto3" json:"paused,omitempty"`
+	Paused bool `protobuf:"varint,3,opt,name=paused,proto3" json:"paused,omitempty"`
+	// If true, an existing schedule keeps its `owner`, instead of passing to the caller. The call fails with `BAD_FIELD` on
+	// this field if that owner lacks a permission for the new definition, or if a caller who is no administrator changes
+	// `forward_to`.
+	KeepOwner bool `protobuf:"varint,4,opt,name=keep_owner,json=keepOwner,proto3" json:"keep_owner,omitempty"`
+	// If set, the call fails with ABORTED `REVISION_MISMATCH` unless this equals the `revision` field of the existing schedule.
+	IfRevision    *uint64 `protobuf:"varint,5,opt,name=if_revision,json=ifRevision,proto3,oneof" json:"if_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -378,6 +411,20 @@ func (x *CreateScheduleRequest) GetPaused() bool {
 		return x.Paused
 	}
 	return false
+}
+
+func (x *CreateScheduleRequest) GetKeepOwner() bool {
+	if x != nil {
+		return x.KeepOwner
+	}
+	return false
+}
+
+func (x *CreateScheduleRequest) GetIfRevision() uint64 {
+	if x != nil && x.IfRevision != nil {
+		return *x.IfRevision
+	}
+	return 0
 }
 
 // Response message for `CreateSchedule`.
@@ -1068,7 +1115,9 @@ type TriggerScheduleResponse struct {
 	// Id of the package, `NAME@TIME#REVISION`, or that of the package which holds its unique key.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// Cluster revision at which the request was served.
-	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// True if nothing was submitted, because the package `id` holds the unique key.
+	Duplicate     bool `protobuf:"varint,4,opt,name=duplicate,proto3" json:"duplicate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1124,11 +1173,18 @@ func (x *TriggerScheduleResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *TriggerScheduleResponse) GetDuplicate() bool {
+	if x != nil {
+		return x.Duplicate
+	}
+	return false
+}
+
 var File_wharf_v1_schedule_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_schedule_proto_rawDesc = "" +
 	"\n" +
-	"\x17wharf/v1/schedule.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16wharf/v1/package.proto\"\xa7\x05\n" +
+	"\x17wharf/v1/schedule.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16wharf/v1/package.proto\"\xfa\x05\n" +
 	"\bSchedule\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x04cron\x18\x02 \x01(\tH\x00R\x04cron\x121\n" +
@@ -1152,16 +1208,25 @@ const file_wharf_v1_schedule_proto_rawDesc = "" +
 	"\bredacted\x18\x11 \x01(\bR\bredacted\x12\x1e\n" +
 	"\n" +
 	"unrunnable\x18\x12 \x01(\tR\n" +
-	"unrunnable\"7\n" +
+	"unrunnable\x12\x1d\n" +
+	"\n" +
+	"last_queue\x18\x13 \x01(\tR\tlastQueue\x12\x14\n" +
+	"\x05owner\x18\x14 \x01(\tR\x05owner\x12\x1c\n" +
+	"\tsuspended\x18\x15 \x01(\bR\tsuspended\"7\n" +
 	"\aOverlap\x12\x17\n" +
 	"\x13OVERLAP_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04SKIP\x10\x01\x12\t\n" +
 	"\x05ALLOW\x10\x02B\x06\n" +
-	"\x04when\"y\n" +
+	"\x04when\"\xce\x01\n" +
 	"\x15CreateScheduleRequest\x12.\n" +
 	"\bschedule\x18\x01 \x01(\v2\x12.wharf.v1.ScheduleR\bschedule\x12\x18\n" +
 	"\areplace\x18\x02 \x01(\bR\areplace\x12\x16\n" +
-	"\x06paused\x18\x03 \x01(\bR\x06paused\"\x80\x01\n" +
+	"\x06paused\x18\x03 \x01(\bR\x06paused\x12\x1d\n" +
+	"\n" +
+	"keep_owner\x18\x04 \x01(\bR\tkeepOwner\x12$\n" +
+	"\vif_revision\x18\x05 \x01(\x04H\x00R\n" +
+	"ifRevision\x88\x01\x01B\x0e\n" +
+	"\f_if_revision\"\x80\x01\n" +
 	"\x16CreateScheduleResponse\x12.\n" +
 	"\bschedule\x18\x01 \x01(\v2\x12.wharf.v1.ScheduleR\bschedule\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x1a\n" +
@@ -1206,11 +1271,12 @@ const file_wharf_v1_schedule_proto_rawDesc = "" +
 	"\bschedule\x18\x01 \x01(\v2\x12.wharf.v1.ScheduleR\bschedule\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\",\n" +
 	"\x16TriggerScheduleRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"[\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"y\n" +
 	"\x17TriggerScheduleResponse\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision2\xd8\x04\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x1c\n" +
+	"\tduplicate\x18\x04 \x01(\bR\tduplicate2\xd8\x04\n" +
 	"\x0fScheduleService\x12S\n" +
 	"\x0eCreateSchedule\x12\x1f.wharf.v1.CreateScheduleRequest\x1a .wharf.v1.CreateScheduleResponse\x12J\n" +
 	"\vGetSchedule\x12\x1c.wharf.v1.GetScheduleRequest\x1a\x1d.wharf.v1.GetScheduleResponse\x12P\n" +
@@ -1299,6 +1365,7 @@ func file_wharf_v1_schedule_proto_init() {
 		(*Schedule_Cron)(nil),
 		(*Schedule_Every)(nil),
 	}
+	file_wharf_v1_schedule_proto_msgTypes[1].OneofWrappers = []any{}
 	file_wharf_v1_schedule_proto_msgTypes[7].OneofWrappers = []any{}
 	file_wharf_v1_schedule_proto_msgTypes[9].OneofWrappers = []any{}
 	file_wharf_v1_schedule_proto_msgTypes[11].OneofWrappers = []any{}

@@ -109,7 +109,6 @@ const (
 	// as CANCELLED. A job with pending undos is skipped with `PENDING_UNDOS`.
 	ChangePackagesRequest_PURGE ChangePackagesRequest_Action = 4
 	// Delivers suspended packages again, so that new code can change what they wait for. Their timers and children keep running.
-	// Needs machine version 8.
 	ChangePackagesRequest_WAKE ChangePackagesRequest_Action = 5
 	// Like CANCEL, as `RequestCancellation` does.
 	ChangePackagesRequest_CANCEL_GRACEFULLY ChangePackagesRequest_Action = 6

@@ -34,8 +34,8 @@ const (
 // Every call takes the same `PackageFilter`, so an action applies to exactly what a list or a count showed. See
 // `PackageService` for the conventions and errors common to all services.
 //
-// A node rejects a filter that has a field or an enum value which it does not know, with INVALID_ARGUMENT. A node that
-// predates this service returns UNIMPLEMENTED. Every call can fail with NOT_FOUND `QUEUE_NOT_FOUND`.
+// A node rejects a filter that has a field or an enum value which it does not know, with INVALID_ARGUMENT.
+// Every call can fail with NOT_FOUND `QUEUE_NOT_FOUND`.
 type SelectionServiceClient interface {
 	// Returns one page of the matching packages, in submission order. A call stops searching after about 2 seconds, so a page
 	// can be short or empty without being the last.
@@ -47,9 +47,6 @@ type SelectionServiceClient interface {
 	GroupFailures(ctx context.Context, in *GroupFailuresRequest, opts ...grpc.CallOption) (*GroupFailuresResponse, error)
 	// Applies an action to the matching packages, oldest first and in small steps. A call stops after about 2 seconds: repeat it
 	// with `next_page_token` until that is empty. Idempotent with `filter.max_revision`.
-	//
-	// Errors: `VERSION_TOO_LOW` until an upgrade from a release without this service is finalized, except for retrying and
-	// purging with the condition DEAD.
 	ChangePackages(ctx context.Context, in *ChangePackagesRequest, opts ...grpc.CallOption) (*ChangePackagesResponse, error)
 }
 
@@ -108,8 +105,8 @@ func (c *selectionServiceClient) ChangePackages(ctx context.Context, in *ChangeP
 // Every call takes the same `PackageFilter`, so an action applies to exactly what a list or a count showed. See
 // `PackageService` for the conventions and errors common to all services.
 //
-// A node rejects a filter that has a field or an enum value which it does not know, with INVALID_ARGUMENT. A node that
-// predates this service returns UNIMPLEMENTED. Every call can fail with NOT_FOUND `QUEUE_NOT_FOUND`.
+// A node rejects a filter that has a field or an enum value which it does not know, with INVALID_ARGUMENT.
+// Every call can fail with NOT_FOUND `QUEUE_NOT_FOUND`.
 type SelectionServiceServer interface {
 	// Returns one page of the matching packages, in submission order. A call stops searching after about 2 seconds, so a page
 	// can be short or empty without being the last.
@@ -121,9 +118,6 @@ type SelectionServiceServer interface {
 	GroupFailures(context.Context, *GroupFailuresRequest) (*GroupFailuresResponse, error)
 	// Applies an action to the matching packages, oldest first and in small steps. A call stops after about 2 seconds: repeat it
 	// with `next_page_token` until that is empty. Idempotent with `filter.max_revision`.
-	//
-	// Errors: `VERSION_TOO_LOW` until an upgrade from a release without this service is finalized, except for retrying and
-	// purging with the condition DEAD.
 	ChangePackages(context.Context, *ChangePackagesRequest) (*ChangePackagesResponse, error)
 	mustEmbedUnimplementedSelectionServiceServer()
 }

@@ -52,7 +52,7 @@ type StepRecord struct {
 	Backoff *durationpb.Duration `protobuf:"bytes,10,opt,name=backoff,proto3" json:"backoff,omitempty"`
 	// What the handler did with an outcome that the cluster provided. Only `held`, `name` and `order` apply with it.
 	Observation *Observation `protobuf:"bytes,11,opt,name=observation,proto3" json:"observation,omitempty"`
-	// With the observation `seen`: bits to add to `Step.won_races`. Ignored below machine version 8.
+	// With the observation `seen`: bits to add to `Step.won_races`.
 	WonRaces      uint32 `protobuf:"varint,12,opt,name=won_races,json=wonRaces,proto3" json:"won_races,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -312,7 +312,7 @@ type Observation_Abandoned struct {
 
 type Observation_Undo struct {
 	// It has registered an undo with this name; see `RollbackService`. The step is added as PENDING, unless it exists. Put the
-	// record before those of later steps. Below machine version 8, it fails with `VERSION_TOO_LOW` or INVALID_ARGUMENT.
+	// record before those of later steps.
 	Undo bool `protobuf:"varint,6,opt,name=undo,proto3,oneof"`
 }
 
@@ -714,7 +714,7 @@ type SuspendPackageRequest struct {
 	NoProgress bool `protobuf:"varint,5,opt,name=no_progress,json=noProgress,proto3" json:"no_progress,omitempty"`
 	// With `snooze`: why this worker cannot run the package, if one of another release might. It becomes `Package.unrunnable`, and is
 	// grouped with failures under the code `UNRUNNABLE`. Until its next delivery, a different package with its unique key, or the next occurrence of
-	// its schedule, can replace it. Ignored before machine version 9.
+	// its schedule, can replace it.
 	Unrunnable string `protobuf:"bytes,6,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
 	// The run's duration and log.
 	Report *RunReport `protobuf:"bytes,7,opt,name=report,proto3" json:"report,omitempty"`

@@ -38,11 +38,7 @@ const (
 // The calls of a worker need only the lease, which can belong to a stream, and have the errors of a settlement (see
 // `WorkerService`). After any other error, the lease remains valid. After RESOURCE_EXHAUSTED, repeat the call later.
 //
-// A package holds at most 2,048 steps and signals, with 2 MiB of names and values (FAILED_PRECONDITION `STEP_LIMIT`). Writes fail
-// with `VERSION_TOO_LOW` until an upgrade from a release without this service is finalized.
-//
-// Before machine version 7, `order`, `attempts`, `backoff`, `wake_on_any` and `group` are ignored. Observations, the waits `message`
-// and `resume`, and a child's timeout fail with `VERSION_TOO_LOW`, or with INVALID_ARGUMENT on a node of an earlier release.
+// A package holds at most 2,048 steps and signals, with 2 MiB of names and values (FAILED_PRECONDITION `STEP_LIMIT`).
 type StepServiceClient interface {
 	// Records the outcomes of steps, for one or several leases. A step is finished once: a repeat with the same content succeeds,
 	// and any other fails with ALREADY_EXISTS `STEP_CONFLICT`.
@@ -140,11 +136,7 @@ func (c *stepServiceClient) ReportProgress(ctx context.Context, in *ReportProgre
 // The calls of a worker need only the lease, which can belong to a stream, and have the errors of a settlement (see
 // `WorkerService`). After any other error, the lease remains valid. After RESOURCE_EXHAUSTED, repeat the call later.
 //
-// A package holds at most 2,048 steps and signals, with 2 MiB of names and values (FAILED_PRECONDITION `STEP_LIMIT`). Writes fail
-// with `VERSION_TOO_LOW` until an upgrade from a release without this service is finalized.
-//
-// Before machine version 7, `order`, `attempts`, `backoff`, `wake_on_any` and `group` are ignored. Observations, the waits `message`
-// and `resume`, and a child's timeout fail with `VERSION_TOO_LOW`, or with INVALID_ARGUMENT on a node of an earlier release.
+// A package holds at most 2,048 steps and signals, with 2 MiB of names and values (FAILED_PRECONDITION `STEP_LIMIT`).
 type StepServiceServer interface {
 	// Records the outcomes of steps, for one or several leases. A step is finished once: a repeat with the same content succeeds,
 	// and any other fails with ALREADY_EXISTS `STEP_CONFLICT`.

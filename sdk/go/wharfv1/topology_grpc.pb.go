@@ -36,7 +36,7 @@ type TopologyServiceClient interface {
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` for a reference to a queue that would not exist; FAILED_PRECONDITION
 	// `DEAD_LETTER_CYCLE`; RESOURCE_EXHAUSTED `TOO_MANY_QUEUES`, `TOO_MANY_ROUTES` or `TOO_MANY_ALERTS`; ABORTED
-	// `SWEEP_UNDER_WAY`; UNAVAILABLE `VERSION_TOO_LOW` as for `CreateAlert`. With `prune`, also FAILED_PRECONDITION
+	// `SWEEP_UNDER_WAY`. With `prune`, also FAILED_PRECONDITION
 	// `QUEUE_NOT_EMPTY`, `QUEUE_IN_USE`, `QUEUE_REFERRED`, `QUEUE_ROUTED` or `QUEUE_ALERTED`.
 	ApplyTopology(ctx context.Context, in *ApplyTopologyRequest, opts ...grpc.CallOption) (*ApplyTopologyResponse, error)
 }
@@ -71,7 +71,7 @@ type TopologyServiceServer interface {
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` for a reference to a queue that would not exist; FAILED_PRECONDITION
 	// `DEAD_LETTER_CYCLE`; RESOURCE_EXHAUSTED `TOO_MANY_QUEUES`, `TOO_MANY_ROUTES` or `TOO_MANY_ALERTS`; ABORTED
-	// `SWEEP_UNDER_WAY`; UNAVAILABLE `VERSION_TOO_LOW` as for `CreateAlert`. With `prune`, also FAILED_PRECONDITION
+	// `SWEEP_UNDER_WAY`. With `prune`, also FAILED_PRECONDITION
 	// `QUEUE_NOT_EMPTY`, `QUEUE_IN_USE`, `QUEUE_REFERRED`, `QUEUE_ROUTED` or `QUEUE_ALERTED`.
 	ApplyTopology(context.Context, *ApplyTopologyRequest) (*ApplyTopologyResponse, error)
 	mustEmbedUnimplementedTopologyServiceServer()

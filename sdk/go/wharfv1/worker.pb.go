@@ -324,11 +324,8 @@ type Hello struct {
 	MaxSilence *durationpb.Duration `protobuf:"bytes,10,opt,name=max_silence,json=maxSilence,proto3" json:"max_silence,omitempty"`
 	// The queues to receive packages from, each with its own kinds. Use it instead of `queues` and `kinds`, which must then
 	// be empty. At most 64 pairs of a queue and a kind; a queue without kinds counts as one.
-	//
-	// A node of version 0.1 rejects the request with `BAD_FIELD`, because `queues` is empty. A cluster whose upgrade is not
-	// finalized rejects it with `VERSION_TOO_LOW`.
 	Subscriptions []*QueueKinds `protobuf:"bytes,11,rep,name=subscriptions,proto3" json:"subscriptions,omitempty"`
-	// The worker runs several packages in one call. Ignored below machine version 7.
+	// The worker runs several packages in one call.
 	//
 	// A batch can be partial, so `concurrency` is only an upper bound: a lease also stays prefetched until
 	// `WorkRequest.received_fence` reaches it. Report a package once it has joined a batch that runs or has a free slot,
@@ -711,7 +708,7 @@ func (x *Completion) GetReport() *RunReport {
 }
 
 // What a worker reports about one run of a handler, with its outcome. It goes to the history and the metrics, and never causes
-// the outcome to be refused. Ignored before machine version 9.
+// the outcome to be refused.
 type RunReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How long the handler ran, in microseconds, without the time that the package was prefetched. 0 means unknown.
@@ -840,7 +837,7 @@ type Failed struct {
 	// Delay before the next attempt. Zero retries immediately. Default: the queue's `backoff`.
 	RetryDelay *durationpb.Duration `protobuf:"bytes,7,opt,name=retry_delay,json=retryDelay,proto3" json:"retry_delay,omitempty"`
 	// The handler's limit on attempts, or 0. A package that has no `max_attempts` of its own takes this one, before the
-	// attempt is counted. It has no effect before machine version 7.
+	// attempt is counted.
 	MaxAttempts uint32 `protobuf:"varint,8,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
 	// The run's duration and log.
 	Report        *RunReport `protobuf:"bytes,9,opt,name=report,proto3" json:"report,omitempty"`
@@ -1611,7 +1608,7 @@ type Verdict struct {
 	Kind Verdict_Kind `protobuf:"varint,4,opt,name=kind,proto3,enum=wharf.v1.Verdict_Kind" json:"kind,omitempty"`
 	// For SETTLED, the status of the earlier settlement. Unset means success.
 	Outcome *status.Status `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// For SETTLED, the package's current state. Unspecified before version 0.3.
+	// For SETTLED, the package's current state.
 	State         State `protobuf:"varint,6,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1723,7 +1720,7 @@ type Delivery struct {
 	// Attempts that failed before the last completed step. They are included in `attempt` and `package.max_attempts`, because
 	// they no longer count against the limit.
 	ExcusedAttempts uint32 `protobuf:"varint,13,opt,name=excused_attempts,json=excusedAttempts,proto3" json:"excused_attempts,omitempty"`
-	// The queue's `max_result`, in bytes. Unset before version 0.3.
+	// The queue's `max_result`, in bytes.
 	MaxResult *uint32 `protobuf:"varint,14,opt,name=max_result,json=maxResult,proto3,oneof" json:"max_result,omitempty"`
 	// The queue has `history_details`, so the worker should send the handler's lines in `RunReport.log`.
 	CaptureLog    bool `protobuf:"varint,15,opt,name=capture_log,json=captureLog,proto3" json:"capture_log,omitempty"`
@@ -1924,7 +1921,7 @@ type Outcome struct {
 	// Unset or code 0 on success. Otherwise the error that the corresponding unary call would return.
 	Status *status.Status `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
 	// For an accepted failure, the package's state after it: a final one, unless the package will be retried. Unspecified
-	// for other requests, and before version 0.3.
+	// for other requests.
 	State         State `protobuf:"varint,5,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

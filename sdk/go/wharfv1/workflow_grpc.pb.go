@@ -33,7 +33,6 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Controls long-lived packages that use `StepService`. See `PackageService` for the conventions and errors common to all services.
-// All calls need machine version 7.
 type WorkflowServiceClient interface {
 	// Appends a message to the mailbox of an unfinished or DEAD package. Requires the permission `signal`, and with `start` also
 	// those of a submit. Idempotent with `key`.
@@ -134,7 +133,6 @@ func (c *workflowServiceClient) EndSleep(ctx context.Context, in *EndSleepReques
 // for forward compatibility.
 //
 // Controls long-lived packages that use `StepService`. See `PackageService` for the conventions and errors common to all services.
-// All calls need machine version 7.
 type WorkflowServiceServer interface {
 	// Appends a message to the mailbox of an unfinished or DEAD package. Requires the permission `signal`, and with `start` also
 	// those of a submit. Idempotent with `key`.

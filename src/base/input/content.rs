@@ -2,7 +2,7 @@
 
 use serde::de::IgnoredAny;
 
-use super::{BYTE_ORDER_MARK, wide_encoding};
+use super::BYTE_ORDER_MARK;
 
 fn media_type(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
@@ -14,9 +14,6 @@ pub fn checked_json<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u8],
     let media_type = media_type(content_type);
     if media_type != "application/json" && !media_type.ends_with("+json") {
         return Ok(value);
-    }
-    if let Some(encoding) = wide_encoding(value) {
-        return Err(format!("is {encoding}; save it as UTF-8"));
     }
     let text = utf8(value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value))?;
     // An empty array is valid wherever these are, and in no other place. The padding keeps the columns.
@@ -53,7 +50,7 @@ mod tests {
     fn every_spelling_of_json_is_checked() {
         for json in ["application/json", "Application/JSON; charset=utf-8", "application/cloudevents+json"] {
             assert_eq!(checked_json("\u{feff}\"crème\"\r\n".as_bytes(), json), Ok("\"crème\"\r\n".as_bytes()));
-            for (value, why) in [(&b"\"cr\xe8me\""[..], "UTF-8 at byte 3"), (b"\xff\xfe1\0", "UTF-16")] {
+            for (value, why) in [(&b"\"cr\xe8me\""[..], "UTF-8 at byte 3"), (b"\xff\xfe1\0", "UTF-8 at byte 0")] {
                 assert!(checked_json(value, json).unwrap_err().contains(why), "{json}: {why}");
             }
         }

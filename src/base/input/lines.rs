@@ -4,7 +4,7 @@ use std::io::{BufRead, Read};
 
 use bytesize::ByteSize;
 
-use super::text::{BYTE_ORDER_MARK, Error, check_encoding, not_utf8};
+use super::text::{BYTE_ORDER_MARK, Error, decode};
 
 /// One line, without its line ending.
 #[derive(Debug, PartialEq, Eq)]
@@ -14,7 +14,8 @@ pub struct Line {
     pub bytes: Vec<u8>,
 }
 
-/// Iterates over lines. Removes byte order marks and `\r\n` endings, skips blank lines and refuses UTF-16.
+/// Iterates over lines. Removes byte order marks and `\r\n` endings, skips blank lines, and refuses those that are not
+/// UTF-8 or contain NUL.
 ///
 /// After an error that has a line number, iteration can continue with the next line.
 pub struct Lines<R> {
@@ -43,7 +44,7 @@ impl<R: BufRead> Lines<R> {
         let name = self.name.clone();
         self.map(move |line| {
             let Line { number, bytes } = line?;
-            Ok((number, String::from_utf8(bytes).map_err(|_| not_utf8(&name, number))?))
+            Ok((number, decode(&name, number, &bytes)?.to_owned()))
         })
     }
 
@@ -52,9 +53,6 @@ impl<R: BufRead> Lines<R> {
             self.source.skip_until(b'\n').map_err(|error| Error::io(&self.name, &error))?;
         }
         loop {
-            if self.number == 0 && !self.raw {
-                check_encoding(&self.name, self.source.fill_buf().map_err(|error| Error::io(&self.name, &error))?)?;
-            }
             let mut bytes = Vec::new();
             let mut source = (&mut self.source).take(self.limit + (BYTE_ORDER_MARK.len() + "\r\n".len()) as u64);
             if source.read_until(b'\n', &mut bytes).map_err(|error| Error::io(&self.name, &error))? == 0 {
@@ -76,6 +74,9 @@ impl<R: BufRead> Lines<R> {
             }
             if bytes.len() as u64 > self.limit {
                 return Err(error(&format!("line is longer than the limit of {}", ByteSize::b(self.limit))));
+            }
+            if !self.raw {
+                decode(&self.name, self.number, &bytes)?;
             }
             if self.raw || !bytes.trim_ascii().is_empty() {
                 return Ok(Some(Line { number: self.number, bytes }));

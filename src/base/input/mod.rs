@@ -17,7 +17,7 @@ use std::borrow::Cow;
 
 pub use content::{checked_json, checked_message};
 pub use lines::{Line, Lines};
-pub use text::{BYTE_ORDER_MARK, Error, MAX_FILE_BYTES, TextFile, read_bytes, wide_encoding};
+pub use text::{BYTE_ORDER_MARK, Error, MAX_FILE_BYTES, TextFile, read_bytes};
 pub use values::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, address, boolean, duration, rate, size, timestamp};
 
 /// Characters of a value or a source line that an error quotes.

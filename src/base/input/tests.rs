@@ -60,10 +60,9 @@ fn files_are_normalized_or_refused_with_the_cause() {
         assert_eq!(decode(bytes).as_deref(), Ok("a\nb\n"));
     }
     for (bytes, expected) in [
-        (&b"\xff\xfea\0"[..], "f: input is UTF-16; save it as UTF-8"),
-        (b"\0a\0b\0c", "f: input is UTF-16; save it as UTF-8"),
-        (b"\xff\xfe\0\0a\0\0\0", "f: input is UTF-32; save it as UTF-8"),
-        (b"a\ncaf\xe9", "f, line 2: input is not valid UTF-8; save it as UTF-8"),
+        (&b"\xff\xfea\0"[..], "f, line 1: input is not valid UTF-8 at byte 1; save it as UTF-8"),
+        (b"a\0b\0c\0", "f, line 1: input contains NUL at byte 2; save it as UTF-8"),
+        (b"a\ncaf\xe9", "f, line 2: input is not valid UTF-8 at byte 4; save it as UTF-8"),
     ] {
         assert_eq!(decode(bytes).unwrap_err().to_string(), expected);
     }
@@ -101,7 +100,8 @@ fn lines_keep_their_numbers() {
     let raw = [(1, "\u{feff}a\r".into()), (2, " \r".into()), (3, String::new()), (4, " b ".into())];
     assert_eq!(read(input, true).unwrap(), raw);
     for (bytes, expected) in [
-        (&b"\xff\xfea\0\n\0"[..], "f: input is UTF-16"),
+        (&b"\xff\xfea\0\n\0"[..], "f, line 1: input is not valid UTF-8"),
+        (b"a\n\0b", "f, line 2: input contains NUL at byte 1"),
         (b"12345678\r\n123456789", "f, line 2: line is longer"),
         (b"a\rb\r", "f, line 1: lines end with CR"),
         (b"\n\xe9", "f, line 2: input is not valid UTF-8"),

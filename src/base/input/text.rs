@@ -89,27 +89,19 @@ fn too_large(name: &str, limit: u64) -> Error {
     Error::new(name, None, format_args!("input is too large: the limit is {}", ByteSize::b(limit)))
 }
 
-/// Recognizes UTF-16 and UTF-32 by their byte order mark, or by the zero bytes in ASCII text.
-pub fn wide_encoding(start: &[u8]) -> Option<&'static str> {
-    let is_ascii = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-    let is_wide = |ascii: usize| {
-        start.len() >= 4
-            && start.as_chunks::<2>().0.iter().take(4).all(|pair| is_ascii(pair[ascii]) && pair[1 - ascii] == 0)
+/// Decodes text that begins at the line `first_line` of the input `name`. UTF-16 without a byte order mark can be valid UTF-8, but
+/// it has NUL bytes.
+pub(super) fn decode<'a>(name: &str, first_line: usize, bytes: &'a [u8]) -> Result<&'a str, Error> {
+    let (offset, problem) = match str::from_utf8(bytes) {
+        Ok(text) => match text.find('\0') {
+            None => return Ok(text),
+            Some(offset) => (offset, "contains NUL"),
+        },
+        Err(error) => (error.valid_up_to(), "is not valid UTF-8"),
     };
-    match start {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("UTF-16"),
-        _ => (is_wide(0) || is_wide(1)).then_some("UTF-16"),
-    }
-}
-
-pub(super) fn check_encoding(name: &str, start: &[u8]) -> Result<(), Error> {
-    let Some(encoding) = wide_encoding(start) else { return Ok(()) };
-    Err(Error::new(name, None, format_args!("input is {encoding}; save it as UTF-8")))
-}
-
-pub(super) fn not_utf8(name: &str, line: usize) -> Error {
-    Error::new(name, Some(line), "input is not valid UTF-8; save it as UTF-8")
+    let byte = 1 + bytes[..offset].iter().rev().take_while(|byte| **byte != b'\n').count();
+    let line = first_line - 1 + line_at(bytes, offset);
+    Err(Error::new(name, Some(line), format_args!("input {problem} at byte {byte}; save it as UTF-8")))
 }
 
 /// A UTF-8 file, without its byte order mark and with `\n` line endings.
@@ -132,9 +124,7 @@ impl TextFile {
 
     /// Decodes bytes that were read from `name`.
     pub fn decode(name: &str, bytes: &[u8]) -> Result<Self, Error> {
-        check_encoding(name, bytes)?;
-        let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
-        let text = std::str::from_utf8(bytes).map_err(|error| not_utf8(name, line_at(bytes, error.valid_up_to())))?;
+        let text = decode(name, 1, bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes))?;
         let ending = if text.contains('\n') { "\r\n" } else { "\r" };
         Ok(Self { name: name.to_owned(), text: text.replace(ending, "\n") })
     }

@@ -13,7 +13,6 @@ use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::v1;
-pub use crate::compat::codec::*;
 use crate::types::limits;
 
 /// The error for a request with too many items. `api::request::oversize` adds the reason.

@@ -22,8 +22,6 @@ mod trace;
 #[doc(hidden)]
 pub mod write;
 
-#[doc(hidden)]
-pub use crate::compat::read;
 pub use package::NotCompleted;
 pub use trace::TraceContext;
 

@@ -5,8 +5,6 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::encoded_len_varint;
 
-pub use crate::compat::write::*;
-
 /// Payloads up to this size are copied. Larger ones are shared until the message is sent.
 pub const COPIED_BYTES: usize = 4 << 10;
 

@@ -5,8 +5,6 @@
 //! Limits marked *fixed* are part of the machine version: the state machine reads them, so changing one needs a new
 //! version. Its other limits are defaults for the replicated cluster settings (`SetCluster`).
 
-pub use crate::compat::limits::*;
-
 /// Length of a queue's name, and of its namespace. Fixed.
 pub const MAX_NAME_BYTES: usize = 200;
 /// Length of a package id. Fixed.
@@ -638,8 +636,8 @@ pub const SHUTDOWN_RAFT_MS: u64 = 1_000;
 pub const NOTIFY_IN_FLIGHT: u32 = 16;
 /// Timeout of a webhook request, after which it is retried.
 pub const NOTIFY_TIMEOUT_MS: u64 = 5_000;
-/// Size of a webhook response's status line and headers. The body is not read.
-pub const NOTIFY_HEAD_BYTES: usize = 16 << 10;
+/// The status line and headers of a response to a webhook, an identity provider's request or `wharf work --url`.
+pub const HTTP_HEAD_BYTES: usize = 64 << 10;
 /// The system's trusted CAs for webhooks are reloaded after this long.
 pub const NOTIFY_CA_RELOAD_MS: u64 = 5_000;
 /// How often the leader checks for webhooks to call and alarms to report.

@@ -16,7 +16,6 @@ use std::alloc::{GlobalAlloc, Layout};
 use mimalloc::MiMalloc;
 
 use self::cache::Size;
-pub use crate::compat::allocator::*;
 
 const NATURAL_ALIGN: usize = 16;
 

@@ -54,7 +54,7 @@ impl Call {
             called = client.call_package(package, self.within) => match called {
                 Ok(package) => return packages::print_result(package, self.output),
                 Err(error) if may_be_accepted(&error) => Some(error),
-                Err(error) => return Err(content::blame_encoding(submits::explain(error, &self.queue, &id), &payload)),
+                Err(error) => return Err(content::blame_mark(submits::explain(error, &self.queue, &id), &payload)),
             },
             _ = interrupt.recv() => None,
             _ = terminate.recv() => None,

@@ -162,10 +162,10 @@ impl ById {
     async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
         let mut found = Vec::new();
         for id in &self.ids {
-            let package = match packages::follow(client, &self.queue, id).await? {
-                Some(job) if job.current.queue == self.queue && job.current.id == *id => job.current,
-                Some(job) => Package { state: job.state.into(), ..job.current },
-                None => client.get_package(&self.queue, id).await?,
+            let job = client.get_job(&self.queue, id).await?;
+            let package = match packages::has_moved(&job, &self.queue, id) {
+                true => Package { state: job.state.into(), ..job.current },
+                false => job.current,
             };
             match package.state() {
                 State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::by_id(package)),

@@ -2,17 +2,15 @@
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use wharf_client::selection::{Action, Condition, Filter, PackageFilter, SelectedFailures};
+use wharf_client::selection::{Action, Condition, PackageFilter, SelectedFailures};
 use wharf_client::{Client, Error, FailureGroup, FailureSelector};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::input::args::Output;
 use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, Row};
-use crate::tools::selection::{
-    change, dead_letters, is_unsupported, note_dead_letters, note_retrying, note_stranded, of_queue,
-};
+use crate::tools::selection::{change, dead_letters, note_dead_letters, note_retrying, note_stranded, of_queue};
 
 /// Group failed packages by error, and retry or purge a group.
 #[derive(Args, Debug)]
@@ -29,9 +27,6 @@ pub struct FailuresCommand {
 #[derive(Subcommand, Debug)]
 enum Commands {
     /// List the largest groups of dead and retrying packages, by default in all queues.
-    #[command(after_help = "\
-Without filters, JSON output has only the dead packages and dead letters that QUEUE stores. Pass
---dead --retrying to get the groups of the table.")]
     List {
         #[command(flatten)]
         output: Output,
@@ -162,9 +157,6 @@ impl FailuresCommand {
         if count > 0 && purge {
             note_stranded(client, &filter).await;
         }
-        if count == 0 && filter.error_pattern.is_some() {
-            check_same_patterns(client, filter).await?;
-        }
         if count > 0 && !select.consent.dry_run {
             select.consent.ask(&format!("{verb} {} of {}", consent::packages(count), selector.queue))?;
             let selected = count;
@@ -183,31 +175,8 @@ impl FailuresCommand {
     }
 }
 
-/// Any node lists groups, but the leader selects them, and an older release computes other patterns.
-async fn check_same_patterns(client: &Client, filter: PackageFilter) -> Result<(), Failure> {
-    let filter = Filter::from(filter).conditions([Condition::Dead]);
-    if client.group_failures(&filter).await.is_ok_and(|found| !found.groups.is_empty())
-        && client.count_packages(&filter).await.is_err_and(|error| is_unsupported(&error))
-    {
-        let message = "the leader runs an older release, which has another pattern for this group";
-        return Err(
-            Failure::new(Exit::Failed, message).next("finish the upgrade, or list the groups with the leader's --addr")
-        );
-    }
-    Ok(())
-}
-
 async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow::Result<Exit> {
-    let is_plain = filter == PackageFilter { all_queues: filter.all_queues, ..of_queue(&filter.queue) };
-    let (groups, partial) = if is_plain && format != Format::Table {
-        // Existing scripts take every group for a dead one.
-        dead_groups(client, &filter.queue).await?
-    } else {
-        match matching_groups(client, &filter, format).await {
-            Err(error) if is_plain && is_unsupported(&error) => dead_groups(client, &filter.queue).await?,
-            result => result?,
-        }
-    };
+    let (groups, partial) = matching_groups(client, &filter, format).await?;
     output::list(format, &groups)?;
     if filter.queue.is_empty() {
         note_dead_letters(client, &filter).await;
@@ -230,24 +199,13 @@ async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow:
 /// The groups, and whether any packages were left out.
 type Groups = (Vec<Group>, bool);
 
-async fn dead_groups(client: &Client, queue: &str) -> Result<Groups, Error> {
-    let failures = client.list_failures(queue).await?;
-    Ok((failures.groups.into_iter().map(Group::from).collect(), failures.partial))
-}
-
 /// Includes the queue's dead letters and, in a table, stranded packages.
 async fn matching_groups(client: &Client, filter: &PackageFilter, format: Format) -> Result<Groups, Error> {
     let mut shown = filter.clone();
     if format == Format::Table && shown.conditions.is_empty() {
         shown.conditions = [Condition::Dead, Condition::Retrying, Condition::Stranded].map(i32::from).into();
     }
-    let mut found = match client.group_failures(&shown.into()).await {
-        // An older server does not know the condition STRANDED.
-        Err(error) if error.code() == tonic::Code::InvalidArgument => {
-            client.group_failures(&filter.clone().into()).await
-        }
-        result => result,
-    }?;
+    let mut found = client.group_failures(&shown.into()).await?;
     if let Some(letters) = dead_letters(client, filter).await {
         match client.group_failures(&letters.into()).await {
             Ok(more) => {

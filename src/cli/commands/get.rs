@@ -65,10 +65,8 @@ pub struct Wait {
 impl Get {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let PackageId { queue, id } = &self.named;
-        let (current, original, is_dead, retriable, stranded) = match packages::follow(client, queue, id).await? {
-            Some(job) => (job.current, job.original, job.state == State::Dead, job.retriable, job.stranded),
-            None => (client.get_package(queue, id).await?, None, false, false, false),
-        };
+        let wharf_client::Job { current, original, state, retriable, stranded, .. } = client.get_job(queue, id).await?;
+        let is_dead = state == State::Dead;
         packages::note_unknown_outcome(&current);
         if self.raw.payload && is_dead && !retriable && current.state() == State::Dead && !current.redacted {
             let message = format!("{queue}/{id} is DEAD: its payload is no longer stored");

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use wharf_client::{Client, HistoryMatches, HistorySearch, JobHistoryQuery, Package};
+use wharf_base::proto::v1::new_package::Expiry;
+use wharf_client::{Client, HistoryMatches, HistorySearch, JobHistoryQuery, NewPackage};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, AnyState, Output, Target};
@@ -209,7 +210,10 @@ impl ShowHistory {
                         output::note(format_args!("this job was submitted at {time}; --until selects an earlier one"));
                     }
                     let package = job.package.clone().unwrap_or_default();
-                    output::note(format_args!("to submit it again from a file: {}", submit_command(&package)));
+                    let again = job.resubmission.clone().unwrap_or_default();
+                    let command = submit_command(&again.package.unwrap_or_default());
+                    output::note(format_args!("to submit it again from a file: {command}"));
+                    again.differences.iter().for_each(|difference| output::note(format_args!("{difference}")));
                     output::raw(&package.payload)?;
                     return Ok(Exit::Ok);
                 }
@@ -221,16 +225,26 @@ impl ShowHistory {
 }
 
 /// A payload alone is not the whole job.
-fn submit_command(package: &Package) -> String {
+fn submit_command(package: &NewPackage) -> String {
+    let number = |number: Option<u32>| number.map(|number| number.to_string()).unwrap_or_default();
+    let ttl = match package.expiry {
+        Some(Expiry::Ttl(ttl)) => output::duration_text(ttl.try_into().unwrap_or_default()),
+        _ => String::new(),
+    };
     let options = [
-        ("--kind", &package.kind),
-        ("--content-type", &package.content_type),
-        ("--group", &package.group_key),
-        ("--unique-key", &package.unique_key),
+        ("--kind", package.kind.clone()),
+        ("--content-type", package.content_type.clone()),
+        ("--priority", number(package.priority)),
+        ("--max-attempts", number(package.max_attempts)),
+        ("--ttl", ttl),
+        ("--reply-to", package.reply_to.clone()),
+        ("--forward-to", package.forward_to.clone()),
+        ("--group", package.group_key.clone()),
+        ("--unique-key", package.unique_key.clone()),
     ];
-    let options = options.into_iter().filter(|(_, value)| !value.is_empty()).map(|(flag, value)| (flag, value.clone()));
-    let labels = package.labels.iter().filter(|(key, _)| !key.starts_with("wharf."));
-    let options = options.chain(labels.map(|(key, value)| ("--label", format!("{key}={value}"))));
+    let labels = package.labels.iter().map(|(key, value)| ("--label", format!("{key}={value}")));
+    let options = options.into_iter().filter(|(_, value)| !value.is_empty()).chain(labels);
     let options: String = options.map(|(flag, value)| format!(" {flag} {}", output::quoted(&value))).collect();
-    format!("wharf submit {}{options} --file FILE", output::quoted(&package.queue))
+    let per_kind = if package.unique_per_kind { " --unique-per-kind" } else { "" };
+    format!("wharf submit {}{options}{per_kind} --file FILE", output::quoted(&package.queue))
 }

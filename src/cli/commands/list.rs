@@ -101,7 +101,7 @@ impl List {
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
         // Fetch one extra package, to find out whether there are more.
         let page = limit.saturating_add(1).min(limits::MAX_LIST_PAGE) as u32;
-        let filter = self.filter.lenient().build()?;
+        let filter = self.filter.build()?;
         let mut listing = Pages::new(client, filter.clone(), page, self.newest_first, self.stale_ok);
         let (mut shown, mut more) = (0, false);
         let mut held: Vec<rows::Package> = Vec::new();

@@ -575,7 +575,6 @@ async fn show_named(client: &Client, resource::Show { name, output }: resource::
     let queue = client.get_queue(&name).await?;
     let target = queue.settings.as_ref().map(|settings| settings.dead_letter_queue.clone()).unwrap_or_default();
     let query = ReferenceQuery { queue: target, orphaned: true, ..Default::default() };
-    // Older servers have no references.
     let found =
         if query.queue.is_empty() { Vec::new() } else { client.list_references(&query).await.unwrap_or_default() };
     let suspended =

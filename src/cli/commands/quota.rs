@@ -90,7 +90,7 @@ struct Printed {
 impl From<(Quota, Option<QuotaPolicy>)> for Printed {
     fn from((quota, policy): (Quota, Option<QuotaPolicy>)) -> Self {
         let (Quota { pattern, max_packages, max_bytes, max_queues, usage }, policy) = (quota, policy.as_ref());
-        let QuotaUsage { packages, bytes, queues, finished_bytes, remembered_ids, exhausted } =
+        let QuotaUsage { packages, bytes, queues, finished_bytes, remembered_ids, exhausted, .. } =
             usage.unwrap_or_default();
         Self {
             pattern,

@@ -14,7 +14,7 @@ use crate::input::value;
 use crate::output::{self, Format, rows};
 use crate::tools::job_record::show_record;
 use crate::tools::packages;
-use crate::tools::selection::{change, current_copies, is_narrowed, is_unsupported, of_queue, origin_of};
+use crate::tools::selection::{change, current_copies, is_narrowed, of_queue, origin_of};
 
 /// Make dead packages READY again and reset their attempts, or end a backoff with --now.
 #[derive(Args, Debug)]
@@ -203,11 +203,7 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
             return retry_copy(client, queue, id, job).await;
         }
     }
-    let letter = match dead_letter(client, queue, id, named.as_ref()).await {
-        Err(error) if is_unsupported(&error) => return Err(refusal.into()),
-        result => result?,
-    };
-    match letter {
+    match dead_letter(client, queue, id, named.as_ref()).await? {
         Some(letter) if letter.queue != queue && origin_of(&letter) != queue => {
             let message = format!("{queue}/{id} was moved, and last died in {} (NOT_DEAD)", origin_of(&letter));
             Err(Failure::new(Exit::Failed, message)

@@ -291,7 +291,7 @@ impl Publish {
                 true => client.announce_to(&self.subject, package, self.queues).await,
                 false => client.publish_to(&self.subject, package, self.queues).await,
             };
-            let mut published = published.map_err(|error| content::blame_encoding(explain(error, &id), &payload))?;
+            let mut published = published.map_err(|error| content::blame_mark(explain(error, &id), &payload))?;
             // Only a retry of this command can have used the generated id.
             published.iter_mut().for_each(|copy| copy.duplicate &= self.id.is_some() || copy.id != id);
             // One example is enough when a package went to many queues.

@@ -102,6 +102,12 @@ struct Printed {
     last_error: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     unrunnable: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    last_queue: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    owner: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    suspended: bool,
     revision: u64,
 }
 
@@ -121,6 +127,9 @@ impl From<Schedule> for Printed {
             failed,
             last_error,
             unrunnable,
+            last_queue,
+            owner,
+            suspended,
             revision,
             ..
         } = schedule;
@@ -140,6 +149,9 @@ impl From<Schedule> for Printed {
             failed,
             last_error,
             unrunnable,
+            last_queue,
+            owner,
+            suspended,
             revision,
         }
     }
@@ -155,7 +167,11 @@ impl Printed {
     }
 
     fn next(&self, count: usize) -> String {
-        if self.paused { "paused".into() } else { self.next_times[..count.min(self.next_times.len())].join(", ") }
+        match (self.paused, self.suspended) {
+            (true, _) => "paused".into(),
+            (_, true) => "suspended".into(),
+            _ => self.next_times[..count.min(self.next_times.len())].join(", "),
+        }
     }
 }
 
@@ -180,7 +196,9 @@ impl Row for Printed {
             ("payload", payload.as_deref().or(payload_base64.as_deref()).map(rows::one_line).unwrap_or_default()),
             ("overlap", format!("{overlap:?}").to_lowercase()),
             ("next", self.next(usize::MAX)),
+            ("owner", self.owner.clone()),
             ("last package", self.last_id.clone()),
+            ("its queue", if self.last_queue == *queue { String::new() } else { self.last_queue.clone() }),
             (
                 "occurrences",
                 format!(

@@ -114,7 +114,7 @@ impl Submit {
         let payload = package.payload.clone();
         let accepted = client.submit(package).await;
         let mut accepted =
-            accepted.map_err(|error| content::blame_encoding(submits::explain(error, &self.queue, &id), &payload))?;
+            accepted.map_err(|error| content::blame_mark(submits::explain(error, &self.queue, &id), &payload))?;
         // Only a retry of this command can have used the generated id.
         accepted.duplicate &= self.id.is_some() || accepted.id != id;
         if let Some(message) = self.never_runs(&accepted) {
@@ -249,16 +249,7 @@ fn read_lines(file: Option<&Path>, raw: bool) -> anyhow::Result<mpsc::Receiver<R
     };
     let (sender, receiver) = mpsc::channel(READ_AHEAD_LINES);
     std::thread::spawn(move || {
-        let mut check_encoding = !raw;
         for line in Lines::new(&name, BufReader::new(source), limits::MAX_PAYLOAD_CEILING_BYTES).raw(raw) {
-            if let Ok(Line { number, bytes }) = &line
-                && check_encoding
-                && std::str::from_utf8(bytes).is_err()
-            {
-                check_encoding = false;
-                let advice = "such lines are submitted unchanged; save the input as UTF-8, or pass --raw";
-                output::note(format_args!("warning: line {number} is not valid UTF-8 ({advice})"));
-            }
             let is_fatal = line.as_ref().is_err_and(|error| error.line.is_none());
             if sender.blocking_send(line).is_err() || is_fatal {
                 return;

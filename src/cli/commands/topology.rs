@@ -16,7 +16,6 @@ use crate::input::args::Output;
 use crate::input::consent::Yes;
 use crate::input::manifest::{self, Manifest};
 use crate::input::quota::{self, Limits};
-use crate::input::resource::supported;
 use crate::input::rule::Rule;
 use crate::input::schedule::Declared;
 use crate::output::{self, Format};
@@ -313,14 +312,12 @@ impl Export {
                 manifest.queues.insert(queue.name, without_defaults(settings.into(), &defaults)?);
             }
         }
-        // Lists also have other teams' objects that send to the caller's queues. The first release has no permissions.
-        let permissions = supported(client.auth_status().await.map(Some))?
-            .map_or_else(Permissions::admin, |status| Permissions::stored(&status.allow));
+        // Lists also have other teams' objects that send to the caller's queues.
+        let permissions = Permissions::stored(&client.auth_status().await?.allow);
         let is_own = |name: &str| permissions.allows(permission::Action::Read, name);
         if permissions.allows_some(permission::Action::Admin) {
-            let quotas = supported(quota::list(client).await)?
-                .into_iter()
-                .filter(|(quota, _)| quota.pattern.starts_with(&self.prefix));
+            let quotas =
+                quota::list(client).await?.into_iter().filter(|(quota, _)| quota.pattern.starts_with(&self.prefix));
             manifest.quotas = quotas.map(|quota| (quota.0.pattern.clone(), Limits::of(&quota))).collect();
         }
         for route in client.list_routes(&self.prefix).await? {
@@ -329,7 +326,7 @@ impl Export {
             }
         }
         if permissions.allows_some(permission::Action::Admin) {
-            for policy in supported(client.list_route_policies(&self.prefix).await)? {
+            for policy in client.list_route_policies(&self.prefix).await? {
                 manifest.routes.entry(policy.name).and_modify(|route| route.required = policy.required.then_some(true));
             }
         }
@@ -339,7 +336,7 @@ impl Export {
                 manifest.alerts.insert(alert.name.clone(), alert.into());
             }
         }
-        for schedule in supported(client.list_schedules(&self.prefix).await)? {
+        for schedule in client.list_schedules(&self.prefix).await? {
             // Applying the file after a deploy would bring back the periodic tasks of the previous release.
             let is_task = schedule.package.as_ref().is_some_and(|package| package.labels.contains_key(TASK_LABEL));
             if is_task || !is_own(&schedule.name) {

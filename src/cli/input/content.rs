@@ -169,19 +169,13 @@ impl Payload {
     }
 }
 
-/// Names the encoding if that is why a payload failed a schema. It is invisible in an editor.
-pub fn blame_encoding(error: anyhow::Error, payload: &[u8]) -> anyhow::Error {
+/// Names a byte order mark if the payload has one and failed a schema. It is invisible in an editor.
+pub fn blame_mark(error: anyhow::Error, payload: &[u8]) -> anyhow::Error {
     let rules = error.downcast_ref::<wharf_client::Error>().and_then(|error| error.metadata().get("rules"));
-    if !rules.is_some_and(|rules| rules.contains("schema")) {
-        return error;
+    if payload.starts_with(input::BYTE_ORDER_MARK) && rules.is_some_and(|rules| rules.contains("schema")) {
+        return error.context("the payload starts with a byte order mark (BOM); save it as UTF-8 without one");
     }
-    match input::wide_encoding(payload) {
-        Some(encoding) => error.context(format!("the payload is {encoding}; save it as UTF-8")),
-        None if payload.starts_with(input::BYTE_ORDER_MARK) => {
-            error.context("the payload starts with a byte order mark (BOM); save it as UTF-8 without one")
-        }
-        None => error,
-    }
+    error
 }
 
 /// A package as a line of JSON: the names are those of the flags, with `_` for `-`.

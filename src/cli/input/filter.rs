@@ -99,12 +99,6 @@ impl FilterFlags {
         Self { all_queues: self.queue.is_none() && self.origin.is_none(), ..self }
     }
 
-    /// For compatibility, `wharf list` ignores an empty kind and uses the last value of a repeated label.
-    pub fn lenient(self) -> Self {
-        let labels = BTreeMap::from_iter(self.labels).into_iter().collect();
-        Self { kind: self.kind.filter(|kind| !kind.is_empty()), labels, ..self }
-    }
-
     pub fn build(self) -> Result<PackageFilter, Failure> {
         if self.queue.is_none() && self.origin.is_none() && !self.all_queues {
             return Err(usage("QUEUE is required, unless you pass --origin QUEUE or --all-queues"));

@@ -17,7 +17,6 @@ use crate::input::args;
 use crate::input::flow;
 use crate::input::limit::in_file;
 use crate::input::quota::{self, Limits};
-use crate::input::resource::supported;
 use crate::input::rule::{Rule, SecretFiles};
 use crate::input::schedule::Declared;
 use crate::output::fields;
@@ -302,7 +301,7 @@ impl Manifest {
         let mut declared: Vec<_> =
             self.routes.iter().filter_map(|(name, route)| Some((name.as_str(), route.required?))).collect();
         if !declared.is_empty() {
-            let policies = supported(client.list_route_policies("").await)?;
+            let policies = client.list_route_policies("").await?;
             declared.retain(|(name, required)| {
                 *required != policies.iter().any(|policy| policy.required && policy.name == *name)
             });

@@ -7,7 +7,6 @@ use wharf_base::input;
 use wharf_client::{Client, Error, Quota, QuotaPolicy};
 
 use crate::input::limit;
-use crate::input::resource::supported;
 use crate::units::Rate;
 
 /// `None` means no limit.
@@ -23,7 +22,7 @@ pub fn ceiling(text: &str) -> Result<Limit, String> {
 
 /// All quotas, each with its policy unless the cluster is too old to have one.
 pub async fn list(client: &Client) -> Result<Vec<(Quota, Option<QuotaPolicy>)>, Error> {
-    let (quotas, policies) = (client.list_quotas().await?, supported(client.list_quota_policies().await)?);
+    let (quotas, policies) = (client.list_quotas().await?, client.list_quota_policies().await?);
     let mut policies: BTreeMap<_, _> = policies.into_iter().map(|policy| (policy.pattern.clone(), policy)).collect();
     Ok(quotas
         .into_iter()

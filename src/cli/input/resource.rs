@@ -54,8 +54,3 @@ pub struct PackageId {
     /// Package id.
     pub id: String,
 }
-
-/// An empty result, if an older release lacks the RPC.
-pub fn supported<T: Default>(result: Result<T, wharf_client::Error>) -> Result<T, wharf_client::Error> {
-    result.or_else(|error| if error.code() == tonic::Code::Unimplemented { Ok(T::default()) } else { Err(error) })
-}

@@ -34,11 +34,7 @@ pub async fn wait(
     if !within.is_zero() {
         return wait_with_progress(client, queue, id, within).await.map(Some);
     }
-    let state = match follow(client, queue, id).await? {
-        Some(job) => job.state,
-        None => client.get_package(queue, id).await?.state(),
-    };
-    match state {
+    match client.get_job(queue, id).await?.state {
         State::Completed | State::Dead | State::Cancelled | State::Expired => {
             client.wait_package(queue, id, client.timeout()).await.map(Some)
         }
@@ -85,18 +81,10 @@ async fn wait_with_progress(
     }
 }
 
-/// Follows a job to its current record. An older server has only the named one.
-pub async fn follow(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
-    match client.get_job(queue, id).await {
-        Err(error) if error.code() == tonic::Code::Unimplemented => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 /// The job that `retry` and `purge` apply to, if the server finds one.
 pub async fn to_retry(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
     match client.get_job_to_retry(queue, id).await {
-        Err(error) if error.code() == tonic::Code::Unimplemented || error.is_not_found() => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         result => result.map(Some),
     }
 }
@@ -107,9 +95,9 @@ pub fn has_moved(job: &client::Job, queue: &str, id: &str) -> bool {
 
 /// The job, if its current record is another than the named one.
 pub async fn moved(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
-    match follow(client, queue, id).await {
+    match client.get_job(queue, id).await {
         Err(error) if error.is_not_found() => Ok(None),
-        job => Ok(job?.filter(|job| has_moved(job, queue, id))),
+        job => Ok(Some(job?).filter(|job| has_moved(job, queue, id))),
     }
 }
 

@@ -32,9 +32,9 @@ impl Machine {
                 BatchStatus::Sealed | BatchStatus::Finished => {}
             },
             Some(Change::Delete(_)) => {
-                self.batch(&op.name)?;
+                let batch = self.batch(&op.name)?;
                 self.remove_batch(&op.name);
-                return Ok(Reply::Done);
+                return Ok(Reply::Batch(batch));
             }
             None => {}
         }

@@ -31,7 +31,8 @@ impl Machine {
     pub(crate) fn on_change_schedule(&mut self, op: &ChangeSchedule) -> Result<Reply> {
         let name = QueueName::parse(&op.name)
             .map_err(|error| Reject::BadField { field: "name".to_owned(), problem: error.to_string() })?;
-        if !matches!(op.change, Some(Change::Create(_))) {
+        let is_conditional = op.if_revision.is_some() && self.state.has(version::SCHEDULE_EDITS);
+        if is_conditional || !matches!(op.change, Some(Change::Create(_))) {
             expect(self.schedule(&op.name)?.revision, op.if_revision)?;
         }
         match &op.change {
@@ -58,8 +59,10 @@ impl Machine {
             Some(Change::Trigger(time)) => {
                 let id = format!("{name}@{time}#{}", self.state.revision.0 + 1);
                 if let Some(holder) = self.submit_scheduled(&name, id, time, false)?.holder {
+                    // Without a time, because nothing was submitted.
                     let view = ScheduleView {
                         last_id: holder.to_string(),
+                        last: Wall(0),
                         ..ScheduleView::clone(&self.state.schedules[&name])
                     };
                     return Ok(Reply::Schedule(Arc::new(view)));
@@ -130,7 +133,16 @@ impl Machine {
         let (before, now) = (self.remove_schedule(&name), self.state.wall);
         let revision = self.state.next_revision();
         let stored = Arc::new(Schedule { package: stored.package.as_ref().map(owned), ..stored.clone() });
-        let schedule = match before.map(Arc::unwrap_or_clone) {
+        let mut before = before.map(Arc::unwrap_or_clone);
+        if let Some(before) = &mut before
+            && self.state.has(version::SCHEDULE_EDITS)
+            && before.former_queue.is_empty()
+            && !before.last_id.is_empty()
+            && stored.package.as_ref().is_some_and(|package| package.queue != before.queue())
+        {
+            before.former_queue = before.queue().to_owned();
+        }
+        let schedule = match before {
             // A new payload must not lose an occurrence that is due.
             Some(before) if timing(&before.stored) == timing(&stored) => ScheduleView { stored, revision, ..before },
             Some(before) => ScheduleView {
@@ -149,6 +161,7 @@ impl Machine {
                 due: now,
                 running: Vec::new(),
                 last_id: String::new(),
+                former_queue: String::new(),
                 last: Wall(0),
                 fired: 0,
                 skipped: 0,
@@ -276,6 +289,7 @@ impl Machine {
             );
             let schedule = Arc::make_mut(self.state.schedules.get_mut(name).expect("the caller found it"));
             (schedule.running, schedule.last_id, schedule.last) = (running, package.id, now);
+            schedule.former_queue.clear();
             schedule.fired += 1;
             schedule.skipped += u64::from(counts_skip);
         }

@@ -8,8 +8,18 @@ use wharf_base::types::permission::{Action, Permissions};
 
 use crate::machine::Machine;
 use crate::model::alert::Event;
+use crate::model::command::Schedule;
 use crate::model::owners::{PrivateQueues, Referrer};
 use crate::model::reject::{Reject, Result};
+
+fn may_schedule(schedule: &Schedule, allows: impl Fn(Action, &str) -> bool) -> bool {
+    let any = |actions: &[Action], name: &str| name.is_empty() || actions.iter().any(|action| allows(*action, name));
+    schedule.package.as_ref().is_some_and(|package| {
+        any(&[Action::Submit, Action::Manage], &package.queue)
+            && any(&[Action::Submit], &package.reply_to)
+            && any(&[Action::Submit, Action::Publish], &package.forward_to)
+    })
+}
 
 impl Machine {
     pub fn private_queues(&self) -> &Arc<PrivateQueues> {
@@ -30,6 +40,11 @@ impl Machine {
                 || (permissions.allows(action, name)
                     && !self.state.private_queues.excludes(principal, &permissions, action, name))
         }
+    }
+
+    /// Whether a schedule would run if this principal owned it.
+    pub fn may_own_schedule(&self, principal: &str, schedule: &Schedule) -> bool {
+        may_schedule(schedule, self.permissions_of(principal))
     }
 
     pub(crate) fn check_not_suspended(&self, referrer: Referrer, name: &QueueName) -> Result<()> {
@@ -66,13 +81,7 @@ impl Machine {
                     }
             }),
             Referrer::Schedule => {
-                self.state.schedules.get(name).and_then(|schedule| schedule.stored.package.as_ref()).is_some_and(
-                    |package| {
-                        delivers(&package.queue)
-                            && any(&[Action::Submit], &package.reply_to)
-                            && any(&[Action::Submit, Action::Publish], &package.forward_to)
-                    },
-                )
+                self.state.schedules.get(name).is_some_and(|view| may_schedule(&view.stored, &allows))
             }
             Referrer::Queue => self.index.queue(name).is_some_and(|number| {
                 let target = &self.state.queues.at(number).settings.dead_letter_queue;

@@ -10,6 +10,7 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 pub use list::ChangeList;
+use wharf_base::proto::v1::History;
 use wharf_base::types::{Cause, Fence, PackageId, QueueName, Revision, State as Phase, Wall};
 
 use crate::model::body::PackageBody;
@@ -53,6 +54,8 @@ pub struct Change<'a> {
     /// Rarely present fields.
     pub carried: Option<&'a Arc<Carried>>,
 }
+
+const FAILURES: u32 = History::Failures as u32;
 
 /// The current or last holder of a package. A session's changes share one, because they are numerous and long-lived.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,7 +198,12 @@ impl ChangeList {
             from,
             to: package.phase,
             lease_end,
-            history: if settings.history_details { DETAILED } else { settings.history },
+            history: match settings.history {
+                _ if settings.history_details => DETAILED,
+                // Otherwise the history of a job that has died and completed after all would end with its death.
+                FAILURES if package.phase == Phase::Completed && package.original().is_some() => History::All as u32,
+                history => history,
+            },
             is_purged,
             priority: body.priority().map_or(settings.default_priority, u32::from),
             max_attempts: body.max_attempts().unwrap_or(settings.max_attempts),

@@ -20,7 +20,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::encoding::{encoded_len_varint, key_len};
 use prost::{DecodeError, Message};
-use wharf_base::proto::{read, write};
+use wharf_base::proto::write;
 use wharf_base::types::PackageId;
 
 use crate::model::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Submit, SubmitRows};
@@ -374,7 +374,7 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn number(&mut self) -> u64 {
-        let number = read::varint(&mut self.rows);
+        let number = prost::encoding::decode_varint(&mut self.rows).ok();
         self.or_malformed(number)
     }
 }

@@ -142,6 +142,8 @@ pub struct ScheduleView {
     /// Before machine version 6: the ids of its latest unfinished packages.
     pub running: Vec<String>,
     pub last_id: String,
+    /// The queue of `last_id`, if the schedule's queue has changed since. Otherwise empty.
+    pub former_queue: String,
     /// 0: never.
     pub last: Wall,
     pub fired: u64,

@@ -1,16 +1,18 @@
 //! The machine version gates every change of behaviour. It is raised by a logged command once all
 //! members know it, so that no two nodes ever apply one entry differently.
 
-use wharf_base::proto::internal::StoredRun;
-use wharf_base::proto::internal::change_packages::Action;
-use wharf_base::proto::internal::record_steps::Observation;
+use std::ops::Range;
 
-use crate::model::command::{Batch, Op, QueueSettings};
+use crate::model::command::{Batch, Op};
 use crate::model::reject::Broken;
-use crate::model::run::{DurableStep, Kind};
 
 /// The highest version that this binary can apply.
 pub const CURRENT: u32 = 10;
+/// The lowest version at which a cluster serves clients. Logs of every version can be applied.
+pub const OLDEST_SERVED: u32 = 9;
+/// The versions of data that is not served until the leader has raised them. A new cluster is at version 1.
+pub const OLD_DATA: Range<u32> = 2..OLDEST_SERVED;
+
 /// From this version on, webhooks may use HTTPS. Older members reject such URLs and cannot call them.
 pub const SECURE_WEBHOOKS: u32 = 2;
 /// From this version on, leases that had not arrived when a Hello was sent are redelivered. Before, a delayed Hello
@@ -61,8 +63,6 @@ pub const SETTINGS_RECLAIM: u32 = 6;
 /// From this version on, a package that is refused for lack of capacity also fails those behind it in its request that
 /// must follow it.
 pub const ORDERED_REFUSALS: u32 = 6;
-/// The name under which earlier releases exported all of [`ORDERED_SWEEPS`] to [`ORDERED_REFUSALS`].
-pub const LIFE_CYCLE: u32 = 6;
 
 /// From this version on there are quotas and owners, packages record what their submitter was permitted to do, and a token
 /// rotation keeps earlier overlaps.
@@ -97,7 +97,7 @@ pub const WORKFLOWS: u32 = 7;
 pub(crate) const PERIODIC_TASKS: u32 = 7;
 /// From this version on, kinds and single groups can have limits, groups can be paused, and sessions can run batches.
 pub const FLOW_CONTROL: u32 = 7;
-/// From this version on, a unique key can apply to one kind. The leader clears that setting until then.
+/// From this version on, a unique key can apply to one kind.
 pub const KEYS_PER_KIND: u32 = 7;
 /// From this version on, a failure can give a package its handler's `max_attempts`.
 pub(crate) const HANDLER_ATTEMPTS: u32 = 7;
@@ -152,111 +152,15 @@ pub const STUCK_WORKERS: u32 = 10;
 /// From this version on, queues record their declarations, a schedule can be created paused, and an occurrence that no worker could
 /// run counts as skipped.
 pub const DECLARATIONS: u32 = 10;
-
-/// Whether a command sets any queue's settings to some that `is_new` selects.
-fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {
-    match op {
-        Op::CreateQueue(op) => op.settings.iter().any(is_new),
-        Op::UpdateQueue(op) => op.settings.iter().any(is_new),
-        Op::ApplyTopology(op) => op.queues.iter().flat_map(|queue| &queue.settings).any(is_new),
-        _ => false,
-    }
-}
-
-/// Whether a command needs [`FLOW_CONTROL`].
-pub fn uses_flow_control(op: &Op) -> bool {
-    matches!(op, Op::UpdateGroup(_) | Op::PauseGroup(_) | Op::ReleaseAndPause(_))
-        || has_settings(op, |QueueSettings { kind_concurrency, groups, .. }| {
-            kind_concurrency.iter().any(|kinds| !kinds.limits.is_empty())
-                || groups.iter().any(|groups| !groups.limits.is_empty())
-        })
-}
-
-/// Whether a command switches on `park_backlog`, `keep_dead` or `history_details`, which need [`DECLARED_BACKLOGS`].
-pub fn uses_new_settings(op: &Op) -> bool {
-    has_settings(op, |settings| settings.park_backlog() || settings.keep_dead_ms() > 0 || settings.history_details())
-}
-
-/// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
-/// command must not be proposed. New packages are checked one by one, for their `flow`.
-pub fn uses_scheduling(op: &Op) -> bool {
-    match op {
-        Op::ChangeSchedule(_) | Op::FireSchedules(_) | Op::ChangeBatch(_) => true,
-        Op::ApplyTopology(op) if !op.schedules.is_empty() => true,
-        Op::SetAttribute(op) => op.attribute.as_ref().is_some_and(|attribute| attribute.ttl_ms > 0),
-        _ => has_settings(
-            op,
-            |QueueSettings { group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, .. }| {
-                group_concurrency.is_some_and(|max| max != 1)
-                    || *dead_blocks_group == Some(true)
-                    || [rate_limit, group_rate_limit].into_iter().flatten().any(|limit| limit.count > 0)
-            },
-        ),
-    }
-}
-
-/// Whether a run has anything that a member without [`WORKFLOWS`] would ignore.
-pub fn uses_workflows(run: &StoredRun) -> bool {
-    let is_new = |step: &DurableStep| {
-        let has_child_code = step.child.as_ref().is_some_and(|child| !child.code.is_empty());
-        step.kind() > Kind::Signal
-            || step.order > 0
-            || step.attempts > 0
-            || step.tracked
-            || step.handled
-            || has_child_code
-    };
-    run.generation > 0 || !run.message_keys.is_empty() || run.steps.iter().any(is_new)
-}
-
-fn uses_rollbacks(op: &Op) -> bool {
-    match op {
-        Op::Suspend(op) => op.rollback_cause.is_some(),
-        Op::ChangePackages(op) => op.action() == Action::Wake,
-        Op::RecordSteps(op) => op.records.iter().any(|record| record.observation() == Observation::Undo),
-        _ => false,
-    }
-}
-
-/// Whether a run has anything that a member without [`ROLLBACKS`] would ignore, and must not.
-pub fn has_undos(run: &StoredRun) -> bool {
-    run.steps.iter().any(|step| step.undo || step.kind() == Kind::Rollback)
-}
+/// From this version on, writing a schedule can be conditional, and a schedule remembers the queue of its latest package.
+pub const SCHEDULE_EDITS: u32 = 10;
 
 /// Rejects a log entry that needs a version above `knows`, before any of it is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
-        Some(op) if uses_new_settings(op) => Some(DECLARED_BACKLOGS),
-        Some(Op::ChangePackages(op)) if op.action() == Action::CancelGracefully => Some(FAMILY_ROLLBACKS),
-        Some(Op::RequestCancellation(op)) if op.takes_dead => Some(FAMILY_ROLLBACKS),
-        Some(op) if uses_rollbacks(op) => Some(ROLLBACKS),
         Some(Op::RaiseVersion(op)) => Some(op.version),
-        Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),
-        Some(Op::SetNodeMemory(_) | Op::RewindClock(_) | Op::CheckState(_)) => Some(BOUNDED),
-        Some(Op::ChangeAccess(_)) => Some(ACCESS),
-        Some(Op::ChangeProvider(_)) => Some(PROVIDERS),
-        Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::Erase(_)) => Some(ERASURE),
         Some(Op::DeclareQueue(_)) => Some(DECLARATIONS),
-        Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
-        Some(Op::ChangePackages(_)) => Some(SELECTION),
-        Some(Op::RetryJob(_) | Op::Replace(_)) => Some(JOBS),
-        Some(Op::Signal(signal)) if !signal.key.is_empty() => Some(WORKFLOWS),
-        Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
-        Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
-        Some(Op::SetMemberSettings(_)) => Some(MEMBER_SETTINGS),
-        Some(Op::UpdateQuotaPolicy(_) | Op::Park(_) | Op::Unpark(_)) => Some(CEILINGS),
-        Some(Op::UpdateRoutePolicy(_) | Op::ChargeQueues(_)) => Some(OWNER_PAYS),
-        Some(
-            Op::SendMessage(_)
-            | Op::ContinueAs(_)
-            | Op::RequestCancellation(_)
-            | Op::RetryFromStep(_)
-            | Op::EndSleep(_),
-        ) => Some(WORKFLOWS),
-        Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
-        Some(op) if uses_flow_control(op) => Some(FLOW_CONTROL),
-        Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,
     });
     let needs = needed.chain([batch.min_version]).max().unwrap_or(0);

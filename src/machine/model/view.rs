@@ -104,7 +104,7 @@ pub struct RouteView {
 
 /// A change made by applying a topology. `before` is `None` for a creation, and `after` for a deletion.
 #[derive(Clone, Debug, PartialEq)]
-#[allow(clippy::large_enum_variant, reason = "boxing a variant would break released callers")]
+#[allow(clippy::large_enum_variant, reason = "it exists only while a topology is applied")]
 pub enum Difference {
     Queue { name: QueueName, before: Option<QueueSettings>, after: Option<QueueSettings> },
     Route { name: QueueName, before: Option<Route>, after: Option<Route> },

@@ -231,7 +231,8 @@ impl Machine {
     pub(crate) fn session_view(&self, number: SessionNo) -> SessionView {
         let session = self.state.sessions.at(number);
         let session_index = self.index.of_session(number);
-        let status = if session.draining {
+        // A unary session is detached between its calls, and must still learn that it is draining.
+        let status = if session.draining && (session.unary || session.is_attached(self.state.leader_index)) {
             SessionStatus::Draining
         } else if !session.is_attached(self.state.leader_index) {
             SessionStatus::Detached

@@ -16,6 +16,7 @@
 //! | `text` | String helpers |
 //! | [`errors`] | gRPC codes, reasons and messages |
 //! | `admission` | Checks before a proposal: fields, payload schemas and the content hash |
+//! | `pattern` | The pattern of an error, by which failures are grouped |
 //! | `convert` | Conversion between public and stored messages |
 //! | `local` | Unreplicated state in memory: rates, activity, listeners |
 //! | `request` | Authentication, authorization, auditing and forwarding, and the handles that services share |
@@ -30,10 +31,10 @@
 //! The state machine assigns packages to workers, `dispatch` tracks worker streams, and `node` owns the sockets and TLS.
 
 mod admission;
-mod compat;
 mod convert;
 pub mod errors;
 mod local;
+mod pattern;
 mod request;
 mod services;
 #[cfg(test)]
@@ -42,12 +43,11 @@ mod text;
 
 use std::sync::Arc;
 
-pub use compat::*;
+#[doc(hidden)]
+pub use pattern::summary as error_summary;
 use request::Core;
 pub use request::{Api, Mode};
 pub use services::backup::{restored_package, to_restore};
-#[doc(hidden)]
-pub use services::failure::pattern::summary as error_summary;
 use services::health;
 use tokio::time::Duration;
 use tokio_util::sync::CancellationToken;

@@ -28,7 +28,6 @@ use wharf_base::types::permission::ADMIN;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::access::Access;
 use wharf_machine::command::{ChangeAccess, Command, Op};
-use wharf_machine::version;
 
 use self::audit::Audit;
 pub use self::credential::{Certificate, CertificatePolicy, Credential, LocalTokens, Proof, Remote, TokenHash, hash};
@@ -338,9 +337,7 @@ impl Authenticator {
     /// On the leader of a cluster that has never had authentication, stores the token of `auth.admin_token_file`.
     pub(crate) async fn enable_from_file(&self) {
         let Some(hash) = self.grants.lock().local.admin else { return };
-        let is_due = |machine: &wharf_machine::Machine| {
-            machine.access().enabled.is_none() && machine.version() >= version::ACCESS
-        };
+        let is_due = |machine: &wharf_machine::Machine| machine.access().enabled.is_none();
         if self.raft.standing().borrow().leading.is_none() || !self.raft.view(is_due) {
             return;
         }

@@ -65,11 +65,8 @@ impl Settled {
 pub enum Refusal {
     Reject(Reject),
     Propose(ProposeError),
-    /// Invalid fields as (path, problem), or with `not_yet`, fields that the cluster does not support yet. Nothing was proposed.
-    Fields {
-        fields: Vec<(String, String)>,
-        not_yet: bool,
-    },
+    /// Invalid fields as (path, problem). Nothing was proposed.
+    Fields(Vec<(String, String)>),
 }
 
 impl Refusal {

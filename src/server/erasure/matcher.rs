@@ -118,11 +118,14 @@ impl Matcher {
                 #[rustfmt::skip]
                 let Finished {
                     queue, id, kind, content_type, labels, group_key, unique_key, worker, result, result_content_type,
-                    moved_to, failure, priority: _, max_attempts: _, attempts: _, state: _, fence: _, not_before_ms: _,
+                    moved_to, failure, options, priority: _, max_attempts: _, attempts: _, state: _, fence: _, not_before_ms: _,
                     expire_ms: _, create_ms: _, finish_ms: _, create_revision: _, revision: _, result_left_out: _,
                 } = &**row;
                 any(&[queue, id, kind, content_type, group_key, unique_key, worker, result_content_type, moved_to])
                     || labels.iter().any(|(key, value)| any(&[key, value]))
+                    || options
+                        .as_ref()
+                        .is_some_and(|options| any(&[&options.reply_to, &options.forward_to, &options.batch]))
                     || self.is_in(result)
                     || in_failure(failure)
             }

@@ -32,7 +32,7 @@ use wharf_machine::version;
 pub use wharf_storage::history::{Attempt, Cursor, Failure, Filter, Finished, Gap, Page, Query, Retention};
 use wharf_storage::history::{Error, History};
 
-pub use crate::compat::history::*;
+pub(crate) use self::recorder::options;
 use crate::raft;
 
 /// The store's name in the data directory.

@@ -9,8 +9,8 @@ use tokio::time::{Duration, Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::{Revision, State, limits};
 use wharf_machine::Change;
-use wharf_machine::view::FailureView;
-use wharf_storage::history::{Attempt, Failure, Finished, Row};
+use wharf_machine::view::{FailureView, Inputs, Profile};
+use wharf_storage::history::{Attempt, Failure, Finished, Options, Row};
 
 use super::details::{Source, Taken};
 use super::lease_starts::LeaseStarts;
@@ -279,6 +279,20 @@ fn finished(change: Change<'_>) -> Finished {
         result_left_out: !kept,
         moved_to: text(carried.moved_to.as_ref()),
         failure: change.failure().map(failure),
+        options: Some(options(profile, &carried.inputs)),
+    }
+}
+
+pub fn options(profile: &Profile, inputs: &Inputs) -> Options {
+    let relations = profile.relations();
+    Options {
+        max_attempts: profile.max_attempts(),
+        unique_per_kind: relations.is_some_and(|relations| relations.unique_per_kind),
+        reply_to: profile.reply_to().map(ToString::to_string).unwrap_or_default(),
+        forward_to: profile.forward_to().unwrap_or_default().to_owned(),
+        batch: text(relations.and_then(|relations| relations.batch.as_ref())),
+        has_inputs: inputs.iter().flat_map(|inputs| inputs.iter()).any(|input| !input.is_predecessor),
+        is_delayed: profile.not_before().is_some(),
     }
 }
 

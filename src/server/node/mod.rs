@@ -43,7 +43,6 @@ use crate::api::{self, Api, Mode};
 use crate::auth::Authenticator;
 use crate::auth::audit::Audit;
 use crate::backup::seed::{self, Seed};
-pub use crate::compat::node::*;
 use crate::config::{self, Config, ListenerKind};
 use crate::gateway::Gateway;
 use crate::notify::Notifier;

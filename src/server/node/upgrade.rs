@@ -1,4 +1,7 @@
-//! Keeps an upgrade from locking clients out by surprise.
+//! Keeps an upgrade from taking an irreversible step, or locking clients out, by surprise.
+//!
+//! Data that is older than the oldest served machine version must be raised before it is served, and the release that wrote it
+//! cannot open it afterwards. A node does that only with `upgrade.old_data`.
 //!
 //! Since machine version 10, a node trusts neither anonymous callers on the network nor every certificate of an external CA. If a
 //! node that has served with the earlier rules would now refuse such callers, it does not start until its operator has chosen. It
@@ -12,6 +15,7 @@ use crate::config::Config;
 
 /// What the node's configuration leaves open.
 pub(super) struct Choices {
+    upgrades_old_data: bool,
     /// A listener that serves other hosts, without `insecure`.
     exposed: Option<String>,
     tokens: LocalTokens,
@@ -22,6 +26,7 @@ pub(super) struct Choices {
 impl Choices {
     pub fn of(config: &Config, tokens: LocalTokens, has_external_ca: bool) -> Self {
         Self {
+            upgrades_old_data: config.upgrade.old_data,
             exposed: config.exposed_listener().filter(|_| !config.insecure).map(str::to_owned),
             tokens,
             has_unlisted_certificates: has_external_ca && config.tls.client_names.is_empty(),
@@ -33,6 +38,14 @@ impl Choices {
         // A new cluster is at version 1.
         if !(2..version::SAFE_DEFAULTS).contains(&machine.version()) {
             return Ok(());
+        }
+        if version::OLD_DATA.contains(&machine.version()) && !self.upgrades_old_data {
+            let (found, needed) = (machine.version(), version::OLDEST_SERVED);
+            return Err(format!(
+                "the data is at machine version {found}, and this release serves only {needed} or later, so the node has not \
+                 started. Either upgrade the cluster to 0.5.0 and finalize it there, or stop all members and start each with \
+                 `--upgrade-old-data`, after which the earlier release cannot open the data"
+            ));
         }
         let access = machine.access();
         let has_anonymous = access.principals.get(ANONYMOUS).is_some_and(|anonymous| !anonymous.allow.is_empty());
@@ -77,6 +90,19 @@ mod tests {
         config.listen.client = "0.0.0.0:7411".to_owned();
         change(&mut config, &mut tokens);
         Choices::of(&config, tokens, has_external_ca).check(&machine).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn old_data_needs_the_flag() {
+        let local = |config: &mut Config| config.listen.client = "127.0.0.1:7411".to_owned();
+        for version in version::OLD_DATA {
+            assert!(refusal(version, false, |config, _| local(config)).contains("`--upgrade-old-data`"));
+            let with_flag = |config: &mut Config, _: &mut LocalTokens| {
+                local(config);
+                config.upgrade.old_data = true;
+            };
+            assert_eq!(refusal(version, false, with_flag), "");
+        }
     }
 
     #[test]

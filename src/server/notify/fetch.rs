@@ -1,16 +1,21 @@
 //! Exchanges JSON documents with an identity provider, with the HTTP client of webhooks.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use wharf_base::env::Env;
 use wharf_base::types::{Webhook, limits};
 
-use super::post::{Failure, request_to, send};
+use super::http::{ConnectError, Endpoint, Error, request};
+use super::post::Failure;
 use super::targets::Targets;
 use super::tls::{self, Trust};
+
+/// Longer than any caller waits.
+const NO_LIMIT: Duration = Duration::from_hours(1);
 
 /// Returns the body of a 200 response.
 pub async fn get(env: &Env, trust: &Trust, url: &Webhook) -> Result<Vec<u8>, String> {
@@ -33,9 +38,9 @@ pub async fn fetch(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response<Vec<u8>>, String> {
-    let mut request = request_to(method, url).body(Full::new(body)).map_err(|error| error.to_string())?;
+    let mut request = request(method, url).body(body).map_err(|error| error.to_string())?;
     request.headers_mut().extend(headers);
-    let read = |response: Response<hyper::body::Incoming>| async move {
+    let read = |response: Response<hyper::body::Incoming>, _| async move {
         let ((head, body), max_bytes) = (response.into_parts(), limits::MAX_PROVIDER_BYTES);
         let (mut body, mut bytes) = (Limited::new(body, max_bytes), Vec::new());
         while let Some(frame) = body.frame().await {
@@ -50,11 +55,12 @@ pub async fn fetch(
         }
         Ok(Response::from_parts(head, bytes))
     };
-    send(env, trust, url, Targets::default(), request, read).await.map_err(|failure| match failure {
-        Failure::Tls { addr, error: tls::Error::Untrusted } => {
+    let endpoint = Endpoint { env: env.clone(), url: url.clone(), trust: trust.clone(), targets: Targets::default() };
+    endpoint.send(request, NO_LIMIT, read).await.map_err(|error| match error {
+        Error::NotSent(ConnectError::Tls { addr, error: tls::Error::Untrusted }) => {
             format!("the certificate of {addr} is not trusted; name its CA with --ca in `wharf auth provider set`")
         }
-        failure => failure.to_string(),
+        error => Failure::of(url, error).to_string(),
     })?
 }
 

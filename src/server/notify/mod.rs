@@ -12,7 +12,9 @@
 
 mod alarms;
 mod fetch;
+pub mod http;
 mod post;
+mod socket;
 mod targets;
 mod tls;
 
@@ -34,7 +36,7 @@ use wharf_machine::command::{CloseSession, Command, Complete, Completion, Fail, 
 use wharf_machine::effect::Delivery;
 
 pub(crate) use self::fetch::{fetch, get};
-pub(crate) use self::tls::Trust;
+pub use self::tls::Trust;
 use crate::dispatch::{Message, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};
@@ -235,7 +237,7 @@ impl Notifier {
             payload: delivery.body.share_payload(),
             headers: alert.webhook_headers,
             secret: &alert.webhook_secret,
-            targets: targets::Targets { allow: &self.allow, deny_link_local: true },
+            targets: targets::Targets { allow: self.allow.clone(), deny_link_local: true },
         };
         post::post(&self.env, &self.trust, &hook, firing).await
     }

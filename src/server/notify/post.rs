@@ -1,23 +1,18 @@
-//! Makes one webhook call: connects, signs, sends the POST and interprets the status.
+//! Makes one webhook call: signs and sends the POST and interprets the status.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::response::Parts;
-use http::{HeaderName, Method, Request, Response, header};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{HeaderName, Method, Request, header};
 use ring::hmac;
 use tokio::time::timeout;
-use wharf_base::env::{BoxStream, Env};
+use wharf_base::env::Env;
 use wharf_base::types::{Wall, Webhook, limits};
 
+use super::http::{ConnectError, Endpoint, Error, request};
 use super::targets::Targets;
-use super::tls::{self, Trust};
+use super::tls::Trust;
 
 #[derive(Default)]
 pub struct Firing<'a> {
@@ -29,7 +24,7 @@ pub struct Firing<'a> {
     pub headers: BTreeMap<String, String>,
     /// The HMAC key. If it is empty, the call is not signed.
     pub secret: &'a str,
-    pub targets: Targets<'a>,
+    pub targets: Targets,
 }
 
 /// Why a call failed. The messages include only the host and port of the URL.
@@ -37,14 +32,10 @@ pub struct Firing<'a> {
 pub enum Failure {
     #[error("the alert was deleted or no longer has a webhook")]
     NoWebhook,
-    #[error("cannot connect to {addr}: {error}")]
-    Connect { addr: String, error: io::Error },
-    #[error("{addr} is not a permitted webhook target; see `webhooks.allow` in the node's configuration")]
-    Forbidden { addr: String },
-    #[error("TLS handshake with {addr} failed: {error}")]
-    Tls { addr: String, error: tls::Error },
+    #[error(transparent)]
+    NotSent(ConnectError),
     #[error("request to {addr} failed: {error}")]
-    Request { addr: String, error: hyper::Error },
+    Request { addr: String, error: Error },
     #[error("{addr} did not respond within {ms} ms")]
     Timeout { addr: String, ms: u64 },
     #[error("{addr} returned HTTP {code}{}", redirect(*code))]
@@ -53,15 +44,30 @@ pub enum Failure {
     Malformed(#[from] http::Error),
 }
 
+impl Failure {
+    pub fn of(hook: &Webhook, error: Error) -> Self {
+        match error {
+            Error::NotSent(error) => Self::NotSent(error),
+            Error::Timeout => Self::Timeout { addr: hook.addr(), ms: limits::NOTIFY_TIMEOUT_MS },
+            error => Self::Request { addr: hook.addr(), error },
+        }
+    }
+}
+
 fn redirect(code: u16) -> &'static str {
     if (300..400).contains(&code) { ": redirects are not followed" } else { "" }
 }
 
 /// Sends the firing, and returns the status code if it is 2xx. The response body is not read.
 pub async fn post(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
-    let (ms, attempt) = (limits::NOTIFY_TIMEOUT_MS, u64::from(firing.attempt));
-    let response = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
-    let response = response.map_err(|_| Failure::Timeout { addr: hook.addr(), ms })??;
+    let (within, attempt) = (Duration::from_millis(limits::NOTIFY_TIMEOUT_MS), u64::from(firing.attempt));
+    let endpoint =
+        Endpoint { env: env.clone(), url: hook.clone(), trust: trust.clone(), targets: firing.targets.clone() };
+    let sent =
+        endpoint.send(build(hook, firing, env.clock.wall())?, within, async |response, _| response.into_parts().0);
+    // The limit includes connecting.
+    let response =
+        timeout(within, sent).await.unwrap_or(Err(Error::Timeout)).map_err(|error| Failure::of(hook, error))?;
     match response.status.as_u16() {
         code @ 200..300 => Ok(code),
         code => {
@@ -90,77 +96,19 @@ fn sign(secret: &str, now: Wall, body: &[u8]) -> String {
     tag.as_ref().iter().fold(format!("t={seconds},v1="), |text, byte| text + &format!("{byte:02x}"))
 }
 
-async fn connect(env: &Env, addr: &str, targets: Targets<'_>) -> Result<BoxStream, Failure> {
-    let failed = |error| Failure::Connect { addr: addr.to_owned(), error };
-    if !targets.is_restricted() {
-        return env.net.connect(addr).await.map_err(failed);
-    }
-    let mut last = Failure::Forbidden { addr: addr.to_owned() };
-    for resolved in env.net.resolve(addr).await.map_err(failed)?.iter().filter(|to| targets.permits(to.ip())) {
-        match env.net.connect(&resolved.to_string()).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = failed(error),
-        }
-    }
-    Err(last)
-}
-
-pub fn request_to(method: Method, hook: &Webhook) -> http::request::Builder {
-    Request::builder()
-        .method(method)
-        .uri(hook.target())
-        .header(header::HOST, hook.host())
-        .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
-        .header(header::CONNECTION, "close")
-}
-
-async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<Parts, Failure> {
-    let mut request = request_to(Method::POST, hook)
+fn build(hook: &Webhook, firing: Firing<'_>, now: Wall) -> Result<Request<Bytes>, Failure> {
+    let mut request = request(Method::POST, hook)
         .header(header::CONTENT_TYPE, "application/json")
         .header("wharf-firing", firing.id)
         .header("wharf-attempt", firing.attempt)
-        .body(Full::new(firing.payload.clone()))?;
-    let signature = (!firing.secret.is_empty()).then(|| sign(firing.secret, env.clock.wall(), &firing.payload));
+        .body(firing.payload.clone())?;
+    let signature = (!firing.secret.is_empty()).then(|| sign(firing.secret, now, &firing.payload));
     for (name, value) in firing.headers.into_iter().chain(signature.map(|value| ("wharf-signature".to_owned(), value)))
     {
         let name = HeaderName::try_from(name).map_err(http::Error::from)?;
         request.headers_mut().insert(name, value.try_into().map_err(http::Error::from)?);
     }
-    send(env, trust, hook, firing.targets, request, |response| std::future::ready(response.into_parts().0)).await
-}
-
-/// Sends a request on a new connection, which stays open until `read` has finished with the response.
-pub async fn send<F: Future>(
-    env: &Env,
-    trust: &Trust,
-    hook: &Webhook,
-    targets: Targets<'_>,
-    request: Request<Full<Bytes>>,
-    read: impl FnOnce(Response<Incoming>) -> F,
-) -> Result<F::Output, Failure> {
-    let addr = hook.addr();
-    let mut stream = connect(env, &addr, targets).await?;
-    if hook.is_secure() {
-        let secure = trust.secure(hook.name(), stream).await;
-        stream = secure.map_err(|error| Failure::Tls { addr: addr.clone(), error })?;
-    }
-    let request_failed = |error| Failure::Request { addr: addr.clone(), error };
-    let mut builder = http1::Builder::new();
-    builder.max_buf_size(limits::NOTIFY_HEAD_BYTES);
-    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(request_failed)?;
-    let response = sender.send_request(request);
-    let response = async {
-        let response = response.await?;
-        Ok(read(response).await)
-    };
-    tokio::pin!(response, connection);
-    // The connection must be polled to make progress, and can end before the response has been taken.
-    let response = tokio::select! {
-        biased;
-        response = &mut response => response,
-        _ = &mut connection => response.await,
-    };
-    response.map_err(request_failed)
+    Ok(request)
 }
 
 #[cfg(test)]
@@ -218,17 +166,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_allow_list_applies_to_the_resolved_address() {
-        let env = Env::real();
-        let listener = env.net.bind("127.0.0.1:0").await.unwrap();
-        let addr = format!("localhost:{}", listener.local_addr().unwrap().port());
-        for (net, permitted) in [("127.0.0.1/32", true), ("127.0.0.2/32", false)] {
-            let result = connect(&env, &addr, Targets { allow: &[net.parse().unwrap()], deny_link_local: true }).await;
-            assert_eq!((result.is_ok(), matches!(result, Err(Failure::Forbidden { .. }))), (permitted, !permitted));
-        }
-    }
-
-    #[tokio::test]
     async fn retry_after_sets_the_delay_within_bounds() {
         let max = Some(limits::WEBHOOK_RETRY_AFTER_MS);
         for (value, expected) in [
@@ -253,7 +190,7 @@ mod tests {
         // The body is not read.
         let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b'x'; 1 << 20]].concat();
         assert_eq!(call_with_response(endless).await.0.unwrap(), 200);
-        let head = format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(2 * limits::NOTIFY_HEAD_BYTES));
+        let head = format!("HTTP/1.1 200 OK\r\nx: {}\r\n\r\n", "x".repeat(2 * limits::HTTP_HEAD_BYTES));
         assert!(matches!(call_with_response(head).await.0, Err(Failure::Request { .. })));
     }
 

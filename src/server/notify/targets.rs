@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 /// The rule for one call.
-#[derive(Clone, Copy, Default)]
-pub struct Targets<'a> {
+#[derive(Clone, Default)]
+pub struct Targets {
     /// `webhooks.allow`. If it is not empty, it alone decides.
-    pub allow: &'a [IpNet],
+    pub allow: Vec<IpNet>,
     pub deny_link_local: bool,
 }
 
-impl Targets<'_> {
-    pub fn is_restricted(self) -> bool {
+impl Targets {
+    pub fn is_restricted(&self) -> bool {
         self.deny_link_local || !self.allow.is_empty()
     }
 
-    pub fn permits(self, ip: IpAddr) -> bool {
+    pub fn permits(&self, ip: IpAddr) -> bool {
         let ip = embedded_v4(ip).map_or(ip, IpAddr::V4);
         let listed = self.allow.iter().filter(|net| net.contains(&ip));
         match (self.allow.is_empty(), self.deny_link_local && is_link_local(ip)) {
@@ -53,7 +53,7 @@ mod tests {
     fn link_local_targets_need_an_explicit_entry() {
         let permits = |allow: &[&str], deny_link_local, ip: &str| {
             let allow: Vec<IpNet> = allow.iter().map(|net| net.parse().unwrap()).collect();
-            Targets { allow: &allow, deny_link_local }.permits(ip.parse().unwrap())
+            Targets { allow, deny_link_local }.permits(ip.parse().unwrap())
         };
         for ip in ["169.254.1.1", "::ffff:169.254.1.1", "64:ff9b::a9fe:101", "fe80::1", "fd00:ec2::254"] {
             assert!(

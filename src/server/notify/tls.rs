@@ -1,4 +1,4 @@
-//! TLS for webhook calls, verified against the system's trust store.
+//! TLS for the HTTP client, verified against the system's trust store.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use wharf_machine::alerts::detail;
 /// How long the loaded CA certificates are reused.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_CA_RELOAD_MS);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     #[error("`{0}` is not a valid TLS server name")]
     Name(String),
     #[error(
-        "this node has no trusted CA certificates ({0}). Install the ca-certificates package, or set SSL_CERT_FILE \
+        "this system has no trusted CA certificates ({0}). Install the ca-certificates package, or set SSL_CERT_FILE \
          to a CA bundle"
     )]
     NoAuthorities(String),
@@ -37,9 +37,9 @@ pub enum Error {
 
 /// The trusted CAs: those of the system, or of `SSL_CERT_FILE` and `SSL_CERT_DIR`. They are loaded on first use and reloaded
 /// periodically, so that a new CA takes effect without a restart.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Trust {
-    system: Mutex<Option<(Instant, TlsConnector)>>,
+    system: Arc<Mutex<Option<(Instant, TlsConnector)>>>,
     /// Replaces the system's CAs.
     private: Option<TlsConnector>,
 }
@@ -52,7 +52,12 @@ impl Trust {
         if roots.is_empty() {
             return Err("the CA bundle contains no valid PEM certificate");
         }
-        Ok(Self { private: Some(connector_for(roots)), ..Self::default() })
+        Ok(Self::of(roots))
+    }
+
+    /// Trusts only these CAs.
+    pub fn of(roots: RootCertStore) -> Self {
+        Self { private: Some(connector_for(roots)), ..Self::default() }
     }
 
     /// Performs the TLS handshake, and verifies the certificate for this host name or IP address.
@@ -100,12 +105,8 @@ async fn handshake(connector: &TlsConnector, name: &str, stream: BoxStream) -> R
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => Error::Untrusted,
-            // rustls shows these only by their internal names.
-            Some(rustls::Error::InvalidCertificate(error @ CertificateError::Other(_))) => {
-                Error::Failed(detail(&format!("the server's certificate {}", wharf_base::tls::fault(error))))
-            }
             // Truncate the message, which can quote the certificate.
-            _ => Error::Failed(detail(&error.to_string())),
+            _ => Error::Failed(detail(&wharf_base::tls::explain(&error).unwrap_or_else(|| error.to_string()))),
         }
     })?;
     Ok(Box::pin(stream) as BoxStream)

@@ -51,7 +51,6 @@
 mod apply;
 mod cluster;
 mod common;
-mod compat;
 mod proposals;
 mod replication;
 mod service;
@@ -68,7 +67,6 @@ pub use apply::{changes, ring};
 pub(crate) use apply::{details, runs};
 pub use cluster::membership::{self, bootstrap};
 pub use common::{Blocking, Fatal, SkipEntry, Tuning, types};
-pub use compat::*;
 pub(crate) use proposals::fair_queue::Team;
 pub use replication::payloads;
 pub use service::handle::{self, Handle};

@@ -68,6 +68,30 @@ pub struct Finished {
     pub moved_to: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
+    /// None in the rows of release 0.5.0 and earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<Options>,
+}
+
+/// The rest of what a package was submitted with.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Options {
+    /// Its own limit, as against that of its queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_attempts: Option<u32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unique_per_kind: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub reply_to: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub forward_to: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub batch: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_inputs: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_delayed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

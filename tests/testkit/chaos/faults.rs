@@ -17,7 +17,6 @@ use super::links::{self, Inbound, Links};
 use super::operations;
 use super::plan::{Fault, Kind, Plan, Planned};
 use super::system::{System, node_name};
-pub use crate::compat::chaos_faults::*;
 use crate::history;
 use crate::sim::plan::Target;
 

@@ -18,5 +18,3 @@ pub mod programs;
 pub mod run;
 pub mod sandbox;
 pub mod system;
-
-pub use crate::compat::chaos::*;

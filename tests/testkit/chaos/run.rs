@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use wharf_base::env::Env;
 use wharf_cli::local;
-use wharf_cli::tls::authority::Authority;
+use wharf_cli::authority::Authority;
 use wharf_client::{Client, NewToken, QueueSettings, Security};
 use wharf_server::config::Config;
 

@@ -49,7 +49,6 @@ use std::fmt;
 pub use descriptions::describe;
 
 use super::history::History;
-pub use crate::compat::checkers::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {

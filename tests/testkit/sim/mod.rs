@@ -23,5 +23,3 @@ pub mod seeds;
 pub mod simulator;
 pub mod time;
 pub mod world;
-
-pub use crate::compat::sim::*;

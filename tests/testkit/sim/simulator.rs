@@ -16,7 +16,7 @@ use wharf_server::config::{self, Advertise, Cluster, Config, Limits, Listen};
 use wharf_server::node::{Node, Platform};
 use wharf_server::raft::Handle;
 use wharf_server::raft::handle::Status;
-use wharf_server::raft::snapshots::Blocking;
+use wharf_server::raft::Blocking;
 use wharf_storage::disk::{Crash, Disk, SimDisk};
 use wharf_storage::space::SpaceStatus;
 use wharf_storage::wal::Flusher;

@@ -15,7 +15,6 @@ use rustix::io::Errno;
 
 use super::entropy::fail_with;
 use super::simulator::EPOCH;
-pub use crate::compat::sim_time::*;
 
 /// The start of the monotonic clock. It is far from zero because code subtracts from it.
 const BOOT: Duration = Duration::from_secs(1_000_000);

@@ -30,7 +30,6 @@ use wharf_client::{Client, Error, Package};
 pub use worker::{Handling, WorkerProcess, WorkerSpec, WorkerTask, run_if_worker_process};
 
 use super::history::{Event, Key, Recorder, Verdict};
-pub use crate::compat::workload::*;
 
 const CONCURRENT_READS: usize = 64;
 

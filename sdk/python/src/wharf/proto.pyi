@@ -433,7 +433,13 @@ class Failure(_Message):
     code: _b.str
     time: _t.Any
     worker: _b.str
-    def __init__(self, *, cause: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., time: _t.Any = ..., worker: _t.Any = ...) -> None: ...
+    summary: _b.str
+    def __init__(self, *, cause: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., time: _t.Any = ..., worker: _t.Any = ..., summary: _t.Any = ...) -> None: ...
+
+class Resubmission(_Message):
+    package: NewPackage
+    differences: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, package: _t.Any = ..., differences: _t.Any = ...) -> None: ...
 
 class Package(_Message):
     queue: _b.str
@@ -725,7 +731,8 @@ class Attempt(_Message):
 class HistoryEntry(_Message):
     package: Package
     attempts: _c.RepeatedCompositeFieldContainer[Attempt]
-    def __init__(self, *, package: _t.Any = ..., attempts: _t.Any = ...) -> None: ...
+    resubmission: Resubmission
+    def __init__(self, *, package: _t.Any = ..., attempts: _t.Any = ..., resubmission: _t.Any = ...) -> None: ...
 
 class HistoryGap(_Message):
     from_revision: _b.int
@@ -807,13 +814,18 @@ class Schedule(_Message):
     revision: _b.int
     redacted: _b.bool
     unrunnable: _b.str
-    def __init__(self, *, name: _t.Any = ..., cron: _t.Any = ..., every: _t.Any = ..., time_zone: _t.Any = ..., package: _t.Any = ..., overlap: _t.Any = ..., paused: _t.Any = ..., next_times: _t.Any = ..., last_id: _t.Any = ..., last_time: _t.Any = ..., fired: _t.Any = ..., skipped: _t.Any = ..., missed: _t.Any = ..., failed: _t.Any = ..., last_error: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ..., unrunnable: _t.Any = ...) -> None: ...
+    last_queue: _b.str
+    owner: _b.str
+    suspended: _b.bool
+    def __init__(self, *, name: _t.Any = ..., cron: _t.Any = ..., every: _t.Any = ..., time_zone: _t.Any = ..., package: _t.Any = ..., overlap: _t.Any = ..., paused: _t.Any = ..., next_times: _t.Any = ..., last_id: _t.Any = ..., last_time: _t.Any = ..., fired: _t.Any = ..., skipped: _t.Any = ..., missed: _t.Any = ..., failed: _t.Any = ..., last_error: _t.Any = ..., revision: _t.Any = ..., redacted: _t.Any = ..., unrunnable: _t.Any = ..., last_queue: _t.Any = ..., owner: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
 
 class CreateScheduleRequest(_Message):
     schedule: Schedule
     replace: _b.bool
     paused: _b.bool
-    def __init__(self, *, schedule: _t.Any = ..., replace: _t.Any = ..., paused: _t.Any = ...) -> None: ...
+    keep_owner: _b.bool
+    if_revision: _b.int
+    def __init__(self, *, schedule: _t.Any = ..., replace: _t.Any = ..., paused: _t.Any = ..., keep_owner: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
 
 class CreateScheduleResponse(_Message):
     schedule: Schedule
@@ -881,7 +893,8 @@ class TriggerScheduleResponse(_Message):
     queue: _b.str
     id: _b.str
     revision: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    duplicate: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., revision: _t.Any = ..., duplicate: _t.Any = ...) -> None: ...
 
 class Application(_Message):
     names: _c.RepeatedCompositeFieldContainer[ApplicationName]
@@ -1192,7 +1205,8 @@ class DeleteBatchRequest(_Message):
 
 class DeleteBatchResponse(_Message):
     revision: _b.int
-    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+    batch: Batch
+    def __init__(self, *, revision: _t.Any = ..., batch: _t.Any = ...) -> None: ...
 
 class QuotaPolicy(_Message):
     pattern: _b.str
@@ -1870,7 +1884,8 @@ class JobHistory(_Message):
     runs: _c.RepeatedCompositeFieldContainer[JobRun]
     gaps: _c.RepeatedCompositeFieldContainer[HistoryGap]
     has_earlier_runs: _b.bool
-    def __init__(self, *, package: _t.Any = ..., payload_omission: _t.Any = ..., runs: _t.Any = ..., gaps: _t.Any = ..., has_earlier_runs: _t.Any = ...) -> None: ...
+    resubmission: Resubmission
+    def __init__(self, *, package: _t.Any = ..., payload_omission: _t.Any = ..., runs: _t.Any = ..., gaps: _t.Any = ..., has_earlier_runs: _t.Any = ..., resubmission: _t.Any = ...) -> None: ...
 
 class GetJobHistoryResponse(_Message):
     jobs: _c.RepeatedCompositeFieldContainer[JobHistory]
@@ -1996,7 +2011,8 @@ class GetJobResponse(_Message):
     stranded: _b.bool
     revision: _b.int
     state: _b.int
-    def __init__(self, *, package: _t.Any = ..., original: _t.Any = ..., retriable: _t.Any = ..., stranded: _t.Any = ..., revision: _t.Any = ..., state: _t.Any = ...) -> None: ...
+    resubmission: Resubmission
+    def __init__(self, *, package: _t.Any = ..., original: _t.Any = ..., retriable: _t.Any = ..., stranded: _t.Any = ..., revision: _t.Any = ..., state: _t.Any = ..., resubmission: _t.Any = ...) -> None: ...
 
 class RetryJobRequest(_Message):
     queue: _b.str
@@ -2114,7 +2130,9 @@ class QuotaUsage(_Message):
     finished_bytes: _b.int
     remembered_ids: _b.int
     exhausted: _b.str
-    def __init__(self, *, packages: _t.Any = ..., bytes: _t.Any = ..., queues: _t.Any = ..., finished_bytes: _t.Any = ..., remembered_ids: _t.Any = ..., exhausted: _t.Any = ...) -> None: ...
+    problem: _b.str
+    remedy: _b.str
+    def __init__(self, *, packages: _t.Any = ..., bytes: _t.Any = ..., queues: _t.Any = ..., finished_bytes: _t.Any = ..., remembered_ids: _t.Any = ..., exhausted: _t.Any = ..., problem: _t.Any = ..., remedy: _t.Any = ...) -> None: ...
 
 class SetQuotaRequest(_Message):
     quota: Quota

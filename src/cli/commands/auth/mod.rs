@@ -10,7 +10,6 @@ use wharf_client::{AuthStatus, Client};
 use crate::exit::{self, Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::consent::Yes;
-use crate::input::resource::supported;
 use crate::output::{self, Row};
 use crate::tools::owners;
 
@@ -110,7 +109,7 @@ impl AuthCommand {
             Commands::Status(Output { output: format }) => {
                 let AuthStatus { enabled, principal, allow, peers_authenticated, revision: _ } =
                     client.auth_status().await?;
-                let identity = supported(client.identity().await)?.map(|found| Identity {
+                let identity = client.identity().await?.map(|found| Identity {
                     provider: found.provider,
                     subject: found.subject,
                     expire_time: found.expire_time.and_then(output::time),

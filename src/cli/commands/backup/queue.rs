@@ -7,7 +7,7 @@ use anyhow::Context;
 use wharf_base::proto::v1::RestoredPackage;
 use wharf_base::types::limits;
 use wharf_client::{Client, Error};
-use wharf_machine::{Machine, version};
+use wharf_machine::Machine;
 use wharf_server::api::{restored_package, to_restore};
 use wharf_storage::payloads::PayloadFiles;
 
@@ -43,14 +43,13 @@ pub async fn restore(
 
     // Positions, batches and dependents in other queues mean something only where the packages came from.
     let status = client.status().await?;
-    let is_current = status.machine_version >= version::RETURNING_PACKAGES;
-    let is_undo = is_current && from == to && status.cluster_id == cluster_id;
+    let is_undo = from == to && status.cluster_id == cluster_id;
     let packages = state.plan_restore(from, dead).map_err(|_| missing())?;
     let (mut report, mut reader, bar) = (Report::default(), payloads.reader(), output::bar(None, "restoring"));
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for mut found in packages.filter(|found| is_undo || !found.details.conditional) {
         bar.inc(1);
-        if found.is_superseded || (found.has_successor && !is_current) {
+        if found.is_superseded {
             report.skip("an unfinished or newer package in the backup has the unique key".to_owned(), found.package.id);
             continue;
         }

@@ -472,13 +472,10 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
     loop {
         let status = leader_status(client).await?;
         let seen = status.members.iter().find(|member| member.node == node);
-        let known = seen.and_then(|member| member.lag);
-        let lag = known.unwrap_or(status.last_log_index);
+        let lag = seen.and_then(|member| member.lag).unwrap_or(status.last_log_index);
         bar.set_length(status.last_log_index);
         bar.set_position(status.last_log_index.saturating_sub(lag));
-        if seen.is_some_and(|member| {
-            member.caught_up.unwrap_or(member.reachable && known.is_some_and(|lag| lag <= CAUGHT_UP))
-        }) {
+        if seen.is_some_and(|member| member.caught_up()) {
             return Ok(true);
         }
         if Instant::now() >= until {
@@ -492,9 +489,6 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
         sleep(POLL_INTERVAL).await;
     }
 }
-
-/// For leaders of release 0.1.0, which do not report whether a member is caught up.
-const CAUGHT_UP: u64 = wharf_base::types::limits::CAUGHT_UP_ENTRIES / 2;
 
 fn report_promotion(nodes: &[u64], changed: bool) {
     let (is, role) = if nodes.len() == 1 { ("is", "a voter") } else { ("are", "voters") };

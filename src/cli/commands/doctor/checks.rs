@@ -8,13 +8,11 @@ use serde::Serialize;
 use wharf_base::proto::v1::{self, History};
 use wharf_base::types::alarms::remedy;
 use wharf_client::{Member, NodeStatus, Queue};
-use wharf_machine::version;
 
 use crate::output::{duration_text, quoted, size_text};
 use crate::tools::beat::is_lock_queue;
 use crate::tools::nodes::SPLIT_REMEDY;
 
-const MAX_LAG_ENTRIES: u64 = 10_000;
 const SLOW_FSYNC: Duration = Duration::from_millis(100);
 const MAX_CLOCK_OFFSET: Duration = Duration::from_millis(500);
 /// Of the disk or the memory budget.
@@ -223,11 +221,7 @@ fn quorum(facts: &Facts, problems: &mut Problems) -> String {
 
 fn lag(facts: &Facts, problems: &mut Problems) -> String {
     let lags = || facts.members().iter().filter_map(|member| Some((member.node, member.lag?)));
-    // Leaders of release 0.1.0 report only the lag.
-    let members = facts.members().iter();
-    for member in members
-        .filter(|member| member.caught_up.map_or(member.lag > Some(MAX_LAG_ENTRIES), |is| !is && member.reachable))
-    {
+    for member in facts.members().iter().filter(|member| member.reachable && member.caught_up == Some(false)) {
         let lag = member.lag.map(|lag| format!("; it is {lag} log entries behind")).unwrap_or_default();
         let remedy = "if it does not catch up, check its disk, CPU and network";
         problems.add(Level::Warning, format!("node {} is not caught up{lag}", member.node), remedy);
@@ -312,9 +306,6 @@ fn versions(facts: &Facts, problems: &mut Problems) -> String {
 }
 
 fn backup(facts: &Facts, problems: &mut Problems) -> String {
-    if facts.best().is_some_and(|status| (2..version::BACKUP).contains(&status.machine_version)) {
-        return "not recorded until the upgrade is complete".into();
-    }
     let age = facts
         .best()
         .and_then(|status| Some(time(status.time)?.duration_since(time(status.last_backup_time)?).unwrap_or_default()));
@@ -480,7 +471,6 @@ mod tests {
             (member.client_addr, member.peer_addr) = ("127.0.0.1:7411".into(), "node3:7412".into());
         });
         warns("lag", |facts| facts.nodes[0].members[1].caught_up = Some(false));
-        warns("lag", |facts| facts.nodes[0].members[1].lag = Some(MAX_LAG_ENTRIES + 1));
         warns("fsync", |facts| facts.nodes[2].fsync_p99 = seconds(1));
         warns("disk", |facts| facts.nodes[1].disk.as_mut().unwrap().free_bytes = 20);
         warns("disk", |facts| facts.nodes[1].disk.as_mut().unwrap().file_system = "btrfs".into());

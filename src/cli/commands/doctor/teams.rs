@@ -37,17 +37,8 @@ pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Dur
     findings.extend(providers(&client).await.unwrap_or_default());
     for quota in client.list_quotas().await.unwrap_or_default() {
         if let Some(usage) = quota.usage.filter(|usage| !usage.exhausted.is_empty()) {
-            let message = format!("quota {} refuses submits, because it is out of {}", quota.pattern, usage.exhausted);
-            let limit = match &*usage.exhausted {
-                "memory" => "`wharf cluster set --memory-budget-bytes`",
-                "ids" => "`wharf cluster set --dedup-budget`",
-                _ => "`wharf quota set`",
-            };
-            findings.push(warning(
-                "quotas",
-                message,
-                format!("drain its queues, or use {limit}; see `wharf quota show {}`", quoted(&quota.pattern)),
-            ));
+            let remedy = format!("{}; see `wharf quota show {}`", usage.remedy, quoted(&quota.pattern));
+            findings.push(warning("quotas", usage.problem, remedy));
         }
     }
     findings

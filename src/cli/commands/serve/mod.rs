@@ -111,6 +111,9 @@ struct NodeFlags {
     /// Never form a cluster: with an empty data directory, wait for `wharf cluster add-node` or `replace`.
     #[arg(long)]
     join: bool,
+    /// Start on data that was not finalized on release 0.5.0 or later. The earlier release cannot open it afterwards.
+    #[arg(long)]
+    upgrade_old_data: bool,
     /// Use TLS, with ca.crt, tls.crt and tls.key from this directory. See `wharf tls init`.
     #[arg(long, value_name = "DIR")]
     tls_dir: Option<PathBuf>,
@@ -245,6 +248,9 @@ impl NodeFlags {
         }
         if self.join {
             flags.push(("cluster.join", Value::from(true)));
+        }
+        if self.upgrade_old_data {
+            flags.push(("upgrade.old_data", Value::from(true)));
         }
         if self.insecure {
             flags.push(("insecure", Value::from(true)));

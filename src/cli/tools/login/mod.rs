@@ -21,7 +21,6 @@ use self::oauth::now;
 use self::store::{Login, Store};
 use crate::exit::{self, Exit, Failure};
 use crate::input::args::Target;
-use crate::input::resource::supported;
 use crate::output;
 
 /// The wall clock is polled, because timers stop while a laptop sleeps.
@@ -112,14 +111,13 @@ impl Session {
     }
 }
 
-/// Empty for a cluster of a release that has no logins.
 async fn cluster_id(target: &Target, waits: bool) -> Result<String, wharf_client::Error> {
     let client = target.client()?;
     let is_temporary = |error: &wharf_client::Error| {
         matches!(exit::of_client(error), Exit::Unreachable | Exit::TryAgain) && error.reason() != exit::TLS_FAILED
     };
     loop {
-        match supported(client.sign_in_settings().await) {
+        match client.sign_in_settings().await {
             Err(error) if waits && is_temporary(&error) => {
                 output::warning(&format!("waiting for the cluster: {error}"));
                 sleep(CHECK_INTERVAL).await;

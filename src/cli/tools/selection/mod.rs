@@ -8,7 +8,6 @@ mod letters;
 mod purge;
 mod sweep;
 
-use wharf_client as client;
 use wharf_client::selection::PackageFilter;
 
 pub use self::action::{ALSO_CANCELS, change, note_retrying, note_skipped_undos};
@@ -30,9 +29,4 @@ pub fn is_narrowed(filter: &PackageFilter) -> bool {
         rest.origin_queue.clear();
     }
     rest != of_queue(&filter.queue)
-}
-
-/// Whether the cluster predates filters.
-pub fn is_unsupported(error: &client::Error) -> bool {
-    error.code() == tonic::Code::Unimplemented || error.reason() == "VERSION_TOO_LOW"
 }

@@ -4,9 +4,7 @@ use clap::Args;
 use wharf_client::selection::{Action, PackageFilter};
 use wharf_client::{Client, State};
 
-use super::{
-    await_sweep, change, is_narrowed, is_unsupported, note_dead_letters, note_skipped_undos, note_stranded, of_queue,
-};
+use super::{await_sweep, change, is_narrowed, note_dead_letters, note_skipped_undos, note_stranded, of_queue};
 use crate::exit::{Exit, usage};
 use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
@@ -54,36 +52,25 @@ impl Purge {
             filter.states.is_empty() || filter.states().any(|state| matches!(state, State::Scheduled | State::Ready));
         // No count is shown, and a sweep stops the delivery of all its packages at once.
         if can_sweep && takes_waiting && consent.yes && !consent.dry_run {
-            return sweep(client, &filter, consent).await;
+            return sweep(client, &filter).await;
         }
         let action = if self.force { Action::PurgeByForce } else { Action::Purge };
-        match change(client, &filter, action, consent, format).await {
-            Err(error) if can_sweep && error.downcast_ref().is_some_and(is_unsupported) => {
-                sweep(client, &filter, consent).await
-            }
-            result => result,
-        }
+        change(client, &filter, action, consent, format).await
     }
 }
 
-/// Purges by state, which every release supports.
-async fn sweep(client: &Client, filter: &PackageFilter, consent: Consent) -> anyhow::Result<Exit> {
+/// Purges by state. The cluster continues even if this process ends.
+async fn sweep(client: &Client, filter: &PackageFilter) -> anyhow::Result<Exit> {
     let (queue, states) = (&filter.queue, filter.states().collect::<Vec<_>>());
     let mut count = client.purge_packages(queue, &states, true).await?;
     if count > 0 {
         note_stranded(client, filter).await;
         note_skipped_undos(client, filter, &Action::Purge).await;
-    }
-    if count > 0 && !consent.dry_run {
-        consent.ask(&format!(
-            "permanently delete {} in queue {queue}, and any that match by then",
-            consent::packages(count)
-        ))?;
         count =
             await_sweep("purge", queue, args::for_sweep(client, count).purge_packages(queue, &states, false)).await?;
     }
     output::line(count)?;
-    output::note(if consent.dry_run { "packages would be purged" } else { "packages purged" });
+    output::note("packages purged");
     note_spared(client, filter).await;
     note_dead_letters(client, filter).await;
     Ok(Exit::Ok)

@@ -1,9 +1,9 @@
 //! Records steps and suspends packages, through failovers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use prost::Message;
@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 use wharf_base::proto::durations::duration;
-use wharf_base::proto::v1::observation::Action;
 use wharf_base::proto::v1::{
     ContinuePackageRequest, Held, RecordStepsRequest, ReleaseAndPauseRequest, RunReport, StartRollbackRequest,
     StepRecord, SuspendPackageRequest,
@@ -21,7 +20,7 @@ use wharf_base::types::limits;
 
 use super::Pause;
 use super::failure::STEP_LIMIT;
-use super::journal::{News, registers_undo};
+use super::journal::News;
 use crate::backoff::Backoff;
 use crate::call::Repeat;
 use crate::error::{malformed, reason};
@@ -70,33 +69,14 @@ impl Recorder {
             let (reply, outcome) = oneshot::channel();
             // If this fails, it drops `reply`.
             drop(self.queue.send((StepRecord { held: Some(held.clone()), ..record.clone() }, reply)).await);
-            outcomes.push((record, outcome));
+            outcomes.push(outcome);
         }
-        for (record, outcome) in outcomes {
-            match outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome"))) {
-                Err(error) if is_unsupported_observation(record, &error) => {
-                    static WARNING: Once = Once::new();
-                    WARNING.call_once(|| {
-                        tracing::warn!("races of durable steps need machine version 7; upgrade the cluster")
-                    });
-                }
-                outcome => news = outcome?,
-            }
+        for outcome in outcomes {
+            news = outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome")))?;
             committed.fetch_add(1, Relaxed);
         }
         Ok(news)
     }
-}
-
-/// Whether the cluster is too old for an observation that the handler can do without.
-fn is_unsupported_observation(record: &StepRecord, error: &Error) -> bool {
-    let action = record.observation.as_ref().and_then(|observation| observation.action.as_ref());
-    action.is_some_and(|action| !matches!(action, Action::Message(_) | Action::Undo(_))) && is_unsupported(error)
-}
-
-/// A node of an earlier release takes an observation that it does not know for an empty one.
-fn is_unsupported(error: &Error) -> bool {
-    error.code() == Code::InvalidArgument || error.reason() == reason::VERSION_TOO_LOW
 }
 
 async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
@@ -156,21 +136,20 @@ pub(in crate::worker) async fn suspend(
             let Held { queue, id, fence } = held;
             let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)), report };
             let paused = retry(client, || client.call(Repeat::Safe, request.clone())).await;
-            return paused.map(|response| response.revision).map_err(|error| error.needing("`pause_group`"));
+            return paused.map(|response| response.revision);
         }
         Pause::RollBack(cause) => {
             let request = StartRollbackRequest { held: Some(held), cause, report };
             let started = retry(client, || client.call(Repeat::Safe, request.clone())).await;
-            return started.map(|_| 0).map_err(|error| error.needing("rollbacks"));
+            return started.map(|_| 0);
         }
         Pause::Continue(request) => {
             let request = ContinuePackageRequest { held: Some(held), report, ..*request };
             let continued = retry(client, || client.call(Repeat::Safe, request.clone())).await;
-            return continued.map(|_| 0).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
+            return continued.map(|_| 0).map_err(|error| error.in_step("continue_as"));
         }
     };
     retry(client, || client.call(Repeat::Safe, request.clone())).await.map(|_| 0).map_err(|error| {
-        let error = error.needing("durable steps");
         match error.metadata().get("index").and_then(|index| request.waits.get(index.parse::<usize>().ok()?)) {
             Some(wait) => error.in_step(&wait.name),
             None => error,
@@ -215,16 +194,12 @@ pub(in crate::worker) fn refusal(what: &str, error: &Error) -> Failure {
 /// Lack of capacity is not the job's fault, so it costs no attempt. Other jobs get the slot, and can free capacity.
 fn unrecorded(record: &StepRecord, error: &Error) -> Failure {
     let name = &record.name;
-    if registers_undo(record) && is_unsupported(error) {
-        let message = format!("cannot register undo `{name}`: rollbacks need machine version 8; upgrade the cluster");
-        return Failure::new(message).with_code(reason::VERSION_TOO_LOW);
-    }
     // Without a reason, the status comes from a proxy for which the message is too large.
     if error.code() == Code::ResourceExhausted && !error.reason().is_empty() {
         tracing::warn!(step = name, %error, "cannot record the step; snoozing the package");
         return Failure::snooze(REFUSED_FOR);
     }
-    refusal(&format!("cannot record step `{name}`"), &error.clone().needing("durable steps"))
+    refusal(&format!("cannot record step `{name}`"), error)
 }
 
 #[cfg(test)]

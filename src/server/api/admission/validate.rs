@@ -62,7 +62,6 @@ impl Display for At {
 #[derive(Default, Debug)]
 pub struct Problems {
     bad: Vec<(String, String)>,
-    not_yet: Vec<(String, String)>,
     /// The request must be refused for lack of disk space.
     disk_full: bool,
     /// The last queue name that was already canonical, or empty. The next item usually repeats it.
@@ -71,24 +70,19 @@ pub struct Problems {
 
 impl Problems {
     pub fn is_empty(&self) -> bool {
-        self.bad.is_empty() && self.not_yet.is_empty() && !self.disk_full
+        self.bad.is_empty() && !self.disk_full
     }
 
     pub fn extend(&mut self, others: &Problems) {
         self.bad.extend_from_slice(&others.bad);
         self.bad.truncate(limits::MAX_PROBLEMS);
-        self.not_yet.extend_from_slice(&others.not_yet);
         self.disk_full |= others.disk_full;
     }
 
     /// Fails if there are any problems.
     pub fn check(self) -> Result<(), Refusal> {
-        // Malformed fields come first, because no version could accept them.
         if !self.bad.is_empty() {
             return Err(Refusal::BadFields(self.bad));
-        }
-        if !self.not_yet.is_empty() {
-            return Err(Refusal::NotYetSupported(self.not_yet));
         }
         if self.disk_full { Err(ProposeError::DiskFull.into()) } else { Ok(()) }
     }
@@ -96,10 +90,7 @@ impl Problems {
     /// Like [`Self::check`], for the outcome of one settlement.
     pub fn refusal(self) -> Option<dispatch::Refusal> {
         if !self.bad.is_empty() {
-            return Some(dispatch::Refusal::Fields { fields: self.bad, not_yet: false });
-        }
-        if !self.not_yet.is_empty() {
-            return Some(dispatch::Refusal::Fields { fields: self.not_yet, not_yet: true });
+            return Some(dispatch::Refusal::Fields(self.bad));
         }
         self.disk_full.then_some(dispatch::Refusal::Propose(ProposeError::DiskFull))
     }
@@ -112,12 +103,6 @@ impl Problems {
     pub fn bad(&mut self, at: At, field: impl Display, problem: impl Display) {
         if self.bad.len() < limits::MAX_PROBLEMS {
             self.bad.push((format!("{at}{field}"), problem.to_string()));
-        }
-    }
-
-    pub fn not_yet(&mut self, at: At, field: &str, is_set: bool) {
-        if is_set && self.not_yet.len() < limits::MAX_PROBLEMS {
-            self.not_yet.push((format!("{at}{field}"), "is not supported until all members are upgraded".to_owned()));
         }
     }
 
@@ -348,7 +333,7 @@ mod tests {
         check(&mut problems);
         match problems.check() {
             Ok(()) => vec![],
-            Err(Refusal::BadFields(fields) | Refusal::NotYetSupported(fields)) => {
+            Err(Refusal::BadFields(fields)) => {
                 fields.into_iter().map(|(path, problem)| format!("{path}: {problem}")).collect()
             }
             Err(other) => panic!("{other:?}"),
@@ -418,15 +403,6 @@ mod tests {
         assert_eq!(problems(|p| _ = p.wall(At::Top, "t", &Timestamp { seconds: -1, nanos: 0 })).len(), 1);
         let forever = Duration { seconds: i64::MAX, nanos: 0 };
         assert_eq!(problems(|p| _ = p.duration_ms(At::Top, "ttl", &forever)).len(), 1);
-    }
-
-    #[test]
-    fn an_unsupported_field_is_named() {
-        assert_eq!(
-            problems(|p| p.not_yet(At::Item("packages", 0), "group_key", true)),
-            ["packages[0].group_key: is not supported until all members are upgraded"]
-        );
-        assert!(problems(|p| p.not_yet(At::Top, "group_key", false)).is_empty());
     }
 
     #[test]

@@ -4,7 +4,6 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::command::{Flow, NewPackage, PackageRef, RestoredResult};
-use wharf_machine::version;
 use wharf_machine::view::{Input, Inputs, PackageBody};
 
 use super::{duration, new_package, timestamp};
@@ -27,29 +26,20 @@ pub struct Public {
 
 impl Public {
     #[inline(always)]
-    fn given(&self) -> [(&'static str, bool); 6] {
-        [
-            ("group_key", !self.group_key.is_empty()),
-            ("unique_key", !self.unique_key.is_empty()),
-            ("debounce", self.debounce.is_some()),
-            ("batch", !self.batch.is_empty()),
-            ("detached", self.detached),
-            ("after", !self.after.is_empty()),
-        ]
-    }
-
-    #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        !self.given().iter().any(|(_, given)| *given)
+        let Self { group_key, unique_key, unique_per_kind: _, debounce, batch, detached, after } = self;
+        group_key.is_empty()
+            && unique_key.is_empty()
+            && debounce.is_none()
+            && batch.is_empty()
+            && !detached
+            && after.is_empty()
     }
 
     #[inline(never)]
-    pub fn stored(self, queue: &str, is_delayed: bool, at: At, in_force: u32, problems: &mut Problems) -> Box<Flow> {
-        let is_known = in_force >= version::SCHEDULING;
-        self.given().into_iter().for_each(|(field, given)| problems.not_yet(at, field, given && !is_known));
+    pub fn stored(self, queue: &str, is_delayed: bool, at: At, problems: &mut Problems) -> Box<Flow> {
         let Self { group_key, unique_key, unique_per_kind, debounce, batch, detached, after } = self;
-        // Tasks set it by default, and must keep working during an upgrade.
-        let unique_per_kind = unique_per_kind && !unique_key.is_empty() && in_force >= version::KEYS_PER_KIND;
+        let unique_per_kind = unique_per_kind && !unique_key.is_empty();
         problems.key(at, "group_key", &group_key, limits::MAX_KEY_BYTES);
         problems.key(at, "unique_key", &unique_key, limits::MAX_KEY_BYTES);
         problems.key(at, "batch", &batch, limits::MAX_TEMPLATE_NAME_BYTES);
@@ -105,13 +95,6 @@ impl Public {
     }
 }
 
-pub fn has_flow(package: &v1::NewPackage) -> bool {
-    let v1::NewPackage { group_key, unique_key, debounce, batch, detached, after, .. } = package;
-    !(group_key.is_empty() && unique_key.is_empty() && batch.is_empty() && after.is_empty())
-        || debounce.is_some()
-        || *detached
-}
-
 /// Sets a package's keys and inputs.
 #[inline]
 pub fn show(body: &PackageBody, inputs: &Inputs, with_results: bool, package: &mut v1::Package) {
@@ -137,7 +120,6 @@ pub fn template(
     at: At,
     labels: usize,
     also_refused: &str,
-    in_force: u32,
     problems: &mut Problems,
 ) -> NewPackage {
     let package = package.unwrap_or_default();
@@ -161,7 +143,7 @@ pub fn template(
             format_args!("has {} entries; the limit is {}", package.labels.len(), limits::MAX_LABELS - labels),
         );
     }
-    new_package(package, at, in_force, problems, String::new)
+    new_package(package, at, problems, String::new)
 }
 
 /// The outcomes of a restored package's dependencies.

@@ -7,6 +7,7 @@ pub mod deliver;
 mod flow;
 mod resources;
 pub mod responses;
+mod resubmission;
 mod settings;
 mod steps;
 
@@ -14,24 +15,26 @@ use prost_types::{Duration, Timestamp};
 use wharf_base::env::Env;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
-use wharf_base::types::{State, Wall};
+use wharf_base::types::{State, Wall, limits};
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
-pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
+pub use self::flow::{public_package, restore_inputs, restored_inputs, template};
 pub use self::resources::{alert, find_quota, principal, provider, quota, reference, route, schedule};
+pub use self::resubmission::{resubmission, resubmission_of};
 pub use self::settings::{
     group_limits, masked_settings, new_group_limits, new_rate_limit, new_settings, rate_limit, settings, split_settings,
 };
 pub use self::steps::steps;
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
+use crate::api::pattern;
+use crate::api::text::cut;
 
-/// Validates and converts a submitted package. `mint` generates a missing id. `in_force` is the machine version.
+/// Validates and converts a submitted package. `mint` generates a missing id.
 pub fn new_package(
     package: v1::NewPackage,
     at: At,
-    in_force: u32,
     problems: &mut Problems,
     mint: impl FnOnce() -> String,
 ) -> stored::NewPackage {
@@ -68,7 +71,7 @@ pub fn new_package(
         problems.bad(at, "max_attempts", "must be at least 1");
     }
     let flow = flow::Public { group_key, unique_key, unique_per_kind, debounce, batch, detached, after };
-    let flow = (!flow.is_empty()).then(|| flow.stored(&queue, schedule.is_some(), at, in_force, problems));
+    let flow = (!flow.is_empty()).then(|| flow.stored(&queue, schedule.is_some(), at, problems));
     let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
     let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
     let schedule = schedule.map(|schedule| match schedule {
@@ -194,11 +197,16 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package
 }
 
+pub fn failure_summary(message: &str) -> String {
+    cut(pattern::summary(message).into_owned(), limits::MAX_FAILURE_SUMMARY_BYTES)
+}
+
 fn failure(view: &FailureView) -> v1::Failure {
     let FailureView { cause, ref message, ref code, time, ref worker } = *view;
     v1::Failure {
         cause: cause as i32,
         message: message.to_string(),
+        summary: failure_summary(message),
         code: code.to_string(),
         time: Some(timestamp(time)),
         worker: worker.to_string(),
@@ -482,7 +490,7 @@ mod tests {
 
     fn converted(package: v1::NewPackage) -> stored::NewPackage {
         let mut problems = Problems::default();
-        let converted = new_package(package, At::Top, u32::MAX, &mut problems, || mint_id(&Env::real()));
+        let converted = new_package(package, At::Top, &mut problems, || mint_id(&Env::real()));
         problems.check().expect("a valid package");
         converted
     }

@@ -83,15 +83,33 @@ pub fn quota(view: QuotaView) -> v1::Quota {
         ceiling_bytes: _,
         submit_rate: _,
     } = quota;
+    let exhausted = exhausted.or(max_queues.filter(|max| queues >= *max).map(|_| "queues")).unwrap_or_default();
+    let (problem, remedy) = exhaustion(&pattern, exhausted);
     let usage = v1::QuotaUsage {
+        problem,
+        remedy,
         packages,
         bytes,
         queues,
         finished_bytes,
         remembered_ids,
-        exhausted: exhausted.unwrap_or_default().to_owned(),
+        exhausted: exhausted.to_owned(),
     };
     v1::Quota { pattern, max_packages, max_bytes, max_queues, usage: Some(usage) }
+}
+
+/// What a quota refuses, and what to do about it.
+fn exhaustion(pattern: &str, limit: &str) -> (String, String) {
+    let out_of = format!("submits, because it is out of {limit}");
+    let (refused, remedy) = match limit {
+        "" => return Default::default(),
+        "queues" => ("new queues, because it has all that it may have", "delete a queue, or use `wharf quota set`"),
+        "rate" => ("submits that exceed its rate", "slow its producers, or use `wharf quota set --submit-rate`"),
+        "memory" => (&*out_of, "drain its queues, or use `wharf cluster set --memory-budget-bytes`"),
+        "ids" => (&*out_of, "drain its queues, or use `wharf cluster set --dedup-budget`"),
+        _ => (&*out_of, "drain its queues, or use `wharf quota set`"),
+    };
+    (format!("quota {pattern} refuses {refused}"), remedy.to_owned())
 }
 
 pub fn find_quota(machine: &Machine, pattern: &str) -> Option<v1::Quota> {

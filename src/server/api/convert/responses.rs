@@ -93,7 +93,7 @@ mod tests {
     fn a_full_batch_of_refused_settlements_fits_a_default_client() {
         let count = wharf_base::types::limits::MAX_SETTLEMENTS_PER_MESSAGE;
         let fields = vec![("id".to_owned(), "x".repeat(400)); 10];
-        let refusal = Arc::new(dispatch::Refusal::Fields { fields, not_yet: false });
+        let refusal = Arc::new(dispatch::Refusal::Fields(fields));
         let mut settled = with_capacity(count);
         (0..count).for_each(|_| push_ok("jobs", &"i".repeat(5_000), 1, &mut settled));
         settled.refused = (0..count).map(|index| (index, refusal.clone())).collect();

@@ -3,7 +3,7 @@
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::step::Type;
 use wharf_base::types::{Fence, Wall};
-use wharf_machine::steps::{DurableStep, Kind, Run, Status};
+use wharf_machine::steps::{DurableStep, Run};
 use wharf_machine::view::PackageBody;
 
 use super::timestamp;
@@ -77,9 +77,6 @@ pub fn for_handler(run: &Run, body: &PackageBody) -> (Vec<v1::Step>, String) {
     }
     if let Some(at) = shown.iter().position(|step| step.r#type() == Type::Cancellation) {
         let entry = shown.remove(at);
-        // Older SDKs take a FAILED sleep for one that has ended. A later entry with its name and another type stops them.
-        let sleeps = run.for_handler().filter(|step| step.kind() == Kind::Sleep && step.status() == Status::Failed);
-        shown.extend(sleeps.map(|sleep| v1::Step { name: sleep.name.clone(), ..entry.clone() }));
         shown.extend((entry.status() != v1::step::Status::Pending || run.is_cancelling()).then_some(entry));
     }
     let is_default = run.is_letter || (run.id.is_empty() && run.generation == 0);

@@ -40,8 +40,6 @@ pub enum Refusal {
     Propose(ProposeError),
     /// Invalid fields, as (path, problem).
     BadFields(Vec<(String, String)>),
-    /// Fields that need a later machine version, as (path, problem).
-    NotYetSupported(Vec<(String, String)>),
     /// A [`Reject::RevisionMismatch`] that names its attribute.
     AttributeMismatch {
         name: String,
@@ -135,8 +133,7 @@ impl From<&dispatch::Refusal> for Refusal {
         match refusal {
             dispatch::Refusal::Reject(reject) => Self::Reject(reject.clone()),
             dispatch::Refusal::Propose(error) => Self::Propose(error.clone()),
-            dispatch::Refusal::Fields { fields, not_yet: false } => Self::BadFields(fields.clone()),
-            dispatch::Refusal::Fields { fields, not_yet: true } => Self::NotYetSupported(fields.clone()),
+            dispatch::Refusal::Fields(fields) => Self::BadFields(fields.clone()),
         }
     }
 }
@@ -224,10 +221,6 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::Reject(reject) => reject::of_reject(reject),
         Refusal::Propose(error) => of_propose(error),
         Refusal::BadFields(fields) => Parts::new(Code::InvalidArgument, "BAD_FIELD", listed(fields)).fields(fields),
-        Refusal::NotYetSupported(fields) => {
-            Parts::new(Code::InvalidArgument, "NOT_YET_SUPPORTED", format!("{}. Omit the field", listed(fields)))
-                .fields(fields)
-        }
         Refusal::AttributeMismatch { name, expected, actual } => {
             reject::of_mismatch(&format!("attribute `{name}`"), *expected, *actual)
         }
@@ -616,11 +609,11 @@ mod tests {
 
     #[test]
     fn field_violations_carry_their_paths() {
-        let fields = vec![("packages[2].group_key".to_owned(), "not yet".to_owned())];
-        let status = Status::from(Refusal::NotYetSupported(fields));
+        let fields = vec![("packages[2].group_key".to_owned(), "is too long".to_owned())];
+        let status = Status::from(Refusal::BadFields(fields));
         let bad = status.get_details_bad_request().expect("a bad request");
         assert_eq!(bad.field_violations[0].field, "packages[2].group_key");
-        assert_eq!(reason(&status).as_deref(), Some("NOT_YET_SUPPORTED"));
+        assert_eq!(reason(&status).as_deref(), Some("BAD_FIELD"));
     }
 
     #[test]

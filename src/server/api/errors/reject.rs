@@ -110,8 +110,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             NotFound,
             "PACKAGE_NOT_FOUND",
             format!(
-                "package `{id}` was not found in queue `{queue}`. It was never submitted, or its dedup window has \
-                 passed"
+                "package `{id}` was not found in queue `{queue}`. It may have finished and been removed; see \
+                 `wharf history`"
             ),
         )
         .meta("queue", queue)
@@ -564,9 +564,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             Code::Unavailable,
             "VERSION_TOO_LOW",
             format!(
-                "the request needs machine version {needs}, but the cluster is at {in_force}. On a new cluster, \
-                 retry in a few seconds. Otherwise upgrade and start every node (see `wharf cluster status`), and \
-                 run `wharf cluster finalize` if upgrade.hold_version is set"
+                "the request needs machine version {needs}, but the cluster is at {in_force}. Upgrade and start \
+                 every node (see `wharf cluster status`), and run `wharf cluster finalize` if upgrade.hold_version is set"
             ),
         )
         .retry_ms(250)

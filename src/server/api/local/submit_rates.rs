@@ -18,6 +18,8 @@ struct Bucket {
     /// Negative after an atomic request that was larger than the bucket.
     tokens: f64,
     filled_at: Instant,
+    /// The time until which a client was last asked to wait.
+    refused_until: Instant,
 }
 
 impl Bucket {
@@ -39,6 +41,15 @@ impl Bucket {
 pub struct SubmitRates(Mutex<BTreeMap<String, Bucket>>);
 
 impl SubmitRates {
+    /// Whether a submit would be refused now, or a refused client is still waiting.
+    pub fn is_exhausted(&self, quota: &str, limit: RateLimit, now: Instant) -> bool {
+        let mut buckets = self.0.lock();
+        buckets.get_mut(quota).filter(|bucket| bucket.limit == limit).is_some_and(|bucket| {
+            bucket.refill(now.max(bucket.filled_at));
+            bucket.tokens < 1.0 || now < bucket.refused_until
+        })
+    }
+
     /// Takes a token for each of `limits`, if each of their buckets has at least one. `waiting` is the number of packages that
     /// the caller still wants to submit.
     pub fn take(&self, limits: &Limits<'_>, waiting: usize, now: Instant) -> Result<(), Reject> {
@@ -48,7 +59,7 @@ impl SubmitRates {
             buckets.clear();
         }
         for (quota, limit) in limits {
-            let full = || Bucket { limit: *limit, tokens: f64::INFINITY, filled_at: now };
+            let full = || Bucket { limit: *limit, tokens: f64::INFINITY, filled_at: now, refused_until: now };
             let bucket = buckets.entry((*quota).to_owned()).or_insert_with(full);
             if bucket.limit != *limit {
                 *bucket = full();
@@ -58,6 +69,7 @@ impl SubmitRates {
                 // A bulk submit returns when a good part of it fits, but before tokens are wasted.
                 let wanted = (waiting as f64).min(bucket.capacity().min(bucket.per_second()) / 2.0).max(1.0);
                 let limit = ((wanted - bucket.tokens) / bucket.per_second() * 1e3).ceil() as u64;
+                bucket.refused_until = now + Duration::from_millis(limit);
                 return Err(Reject::QuotaExceeded { quota: (*quota).to_owned(), limit, unit: "rate" });
             }
         }

@@ -9,10 +9,10 @@ use wharf_base::proto::v1;
 use wharf_base::types::name::PRIVATE;
 use wharf_base::types::permission::{Action, Needed, Permissions};
 use wharf_base::types::{QueueName, limits};
+use wharf_machine::Reject;
 use wharf_machine::access::{Referrer, authority};
 use wharf_machine::alerts::{NOTIFIER, WEBHOOKS};
 use wharf_machine::command::NewPackage;
-use wharf_machine::{Reject, version};
 
 use super::audit::Entry;
 use super::context::Call;
@@ -108,7 +108,6 @@ impl<'a> Check<'a> {
 
     fn is_unknown_private(self, queue: &str) -> bool {
         queue.starts_with(PRIVATE)
-            && self.core.raft.has_version(version::ISOLATION)
             && !self.grant().permissions().names_private(Action::Read, queue)
             && self
                 .core
@@ -159,7 +158,7 @@ impl<'a> Check<'a> {
     /// Records in new packages what the state machine must know of the caller's permissions.
     #[inline]
     pub fn stamp(self, packages: &mut [NewPackage]) {
-        if self.grant().is_enforced() && self.core.raft.has_version(version::ISOLATION) {
+        if self.grant().is_enforced() {
             for package in packages {
                 package.authority = authority(package, &package.queue, self.grant().name(), |action, name| {
                     self.grant().allows(action, name)
@@ -237,11 +236,6 @@ impl<'a> Check<'a> {
             if canonical(other) != canonical(&package.queue) && !self.grant().allows(Action::Work, other) {
                 self.need(Action::ReadPayload, other)?;
             }
-        }
-        // Before machine version 6, a redrive turns these labels into destinations.
-        if !package.labels.is_empty() && !self.core.raft.has_version(version::ISOLATION) {
-            let label = |key| package.labels.get(key).map_or("", String::as_str);
-            self.result_to(label("wharf.reply-to"), label("wharf.forward-to"))?;
         }
         self.result_to(&package.reply_to, &package.forward_to)
     }
@@ -400,12 +394,7 @@ pub(super) async fn execute(rpc: &mut dyn Exchange, core: &Core, call: &Call) ->
         }
         None => None,
     };
-    let result = loop {
-        match rpc.run(core, call).await {
-            Err(Refusal::Reject(Reject::VersionTooLow { needs, .. })) if core.reaches_version(needs, call).await => {}
-            result => break result,
-        }
-    };
+    let result = rpc.run(core, call).await;
     match (&mut entry, &result) {
         (Some(entry), Ok(())) => {
             if let Some(created) = rpc.created() {

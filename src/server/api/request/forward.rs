@@ -72,6 +72,7 @@ impl Api {
         serve: impl FnOnce(&Arc<Core>, &Call, Q) -> Result<BoxStream<A>, Refusal>,
     ) -> Result<Response<BoxStream<A>>, Status> {
         let call = Call::of(&request, self.mode)?;
+        self.core.await_served_version(&call).await?;
         if self.core.visible_to(&call).await? != Visible::Everything {
             return self.with_leader(Err(unverified()));
         }
@@ -95,10 +96,12 @@ impl Api {
 
     /// Runs a unary call where it belongs, and retries it while the leader changes.
     pub(super) async fn run_or_forward(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
-        match rpc.placement() {
-            Placement::Local => return Ok(execute(rpc, &self.core, call).await?),
-            Placement::AnyNode => return Box::pin(self.read_locally(call, rpc)).await,
-            Placement::Leader | Placement::LeaderRead => {}
+        if rpc.placement() == Placement::Local {
+            return Ok(execute(rpc, &self.core, call).await?);
+        }
+        self.core.await_served_version(call).await?;
+        if rpc.placement() == Placement::AnyNode {
+            return Box::pin(self.read_locally(call, rpc)).await;
         }
         let mut standing = self.core.raft.standing();
         let read = rpc.placement() == Placement::LeaderRead;

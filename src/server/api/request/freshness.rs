@@ -79,8 +79,6 @@ impl Core {
                         || (allow == grant.permissions().entries() && (grant.is_admin() || principal == grant.name())),
                 ))
             }
-            // The first release has no authentication.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Some(true)),
             Ok(Err(status)) if status.code() == Code::Unauthenticated => Err(super::forward::without_metadata(status)),
             _ => Ok(None),
         }

@@ -43,7 +43,6 @@ pub(crate) use self::rpc::{Placement, Rpc};
 pub use self::rules::Rule;
 use crate::api::admission::payloads::Validator;
 use crate::api::admission::rejections::Reporter;
-use crate::api::convert;
 use crate::api::errors::{Refusal, SWEEP_CONTINUES};
 use crate::api::local::activity::Activity;
 use crate::api::local::listeners::Listeners;
@@ -156,19 +155,15 @@ impl Core {
     /// Proposes a command, and returns the state machine's reply and the resulting revision.
     pub async fn propose(&self, lane: Lane, mut op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
         wharf_machine::check_expressions(&op)?;
-        if version::uses_scheduling(&op) {
-            self.require_version(version::SCHEDULING)?;
-        }
-        if version::uses_flow_control(&op) {
-            self.require_version(version::FLOW_CONTROL)?;
-        }
-        if version::uses_new_settings(&op) {
-            self.require_version(version::DECLARED_BACKLOGS)?;
-        }
         let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
         if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
             op = call.on_behalf(op, Vec::new());
         }
+        self.propose_unchanged(lane, op, call).await
+    }
+
+    /// Like [`Self::propose`], without making the caller the owner of what the command defines.
+    pub async fn propose_unchanged(&self, lane: Lane, op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
         let (team, command) = (call.team(&op), Command { op: Some(op) });
         let Outcome { revision, result } = self.raft.propose_for(team, lane, command, call.left()).await?;
         Ok((result?, revision))
@@ -189,31 +184,15 @@ impl Core {
         }
     }
 
-    /// Whether the machine version reaches `needs` shortly, as it does in a cluster that has just formed.
-    pub async fn reaches_version(&self, needs: u32, call: &Call) -> bool {
-        const WAIT: Duration = Duration::from_secs(1);
-        let until = call.ends().min(Instant::now() + WAIT);
-        while Instant::now() < until {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-            if self.raft.view(Machine::version) >= needs {
-                return true;
+    /// Fails if the state is still that of an old release when the call can wait no longer.
+    async fn await_served_version(&self, call: &Call) -> Result<(), Refusal> {
+        while self.raft.has_old_data() {
+            if Instant::now() >= call.leader_wait_ends() {
+                return self.require_version(version::OLDEST_SERVED);
             }
+            tokio::time::sleep(Duration::from_millis(25)).await;
         }
-        false
-    }
-
-    /// The machine version. Waits briefly for scheduling if one of these packages needs it.
-    pub async fn version_for(&self, packages: &[wharf_base::proto::v1::NewPackage], call: &Call) -> u32 {
-        if !self.raft.knows_scheduling() && packages.iter().any(convert::has_flow) {
-            Box::pin(self.reaches_version(version::SCHEDULING, call)).await;
-            return self.raft.view(Machine::version);
-        }
-        self.raft.machine_version()
-    }
-
-    /// The machine version for the packages of a command that checks its own version when it is proposed.
-    pub(crate) fn version_with_flow(&self) -> u32 {
-        self.raft.view(Machine::version).max(version::SCHEDULING)
+        Ok(())
     }
 
     /// Reads the state. The read is linearizable unless `stale_ok` is set.

@@ -8,7 +8,7 @@ use wharf_machine::access::{Reference, Referrer};
 use wharf_machine::command::{
     Adopt, ChangeBatch, ChangeSchedule, DeleteAlert, DeleteRoute, Op, QueueSettings, UpdateQueue,
 };
-use wharf_machine::{Machine, Reply, version};
+use wharf_machine::{Machine, Reply};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -124,7 +124,6 @@ impl Rpc for v1::AdoptReferencesRequest {
         problems.items("owner", self.owner.len(), usize::MAX, true);
         problems.word(At::Top, "owner", &self.owner);
         problems.check()?;
-        core.require_version(version::ISOLATION)?;
         let adopt = Adopt { from: self.owner.clone(), to: call.grant().name().to_owned() };
         match core.propose(Lane::Settle, Op::Adopt(adopt), call).await? {
             (Reply::Count(adopted), revision) => Ok(v1::AdoptReferencesResponse { adopted, revision: revision.0 }),

@@ -7,7 +7,7 @@ use wharf_base::proto::v1::alert as public;
 use wharf_base::types::{Webhook, alarms, limits};
 use wharf_machine::command::{Alert, CreateAlert, DeleteAlert, Op, Report};
 use wharf_machine::view::AlertView;
-use wharf_machine::{Machine, Reply, version};
+use wharf_machine::{Machine, Reply};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
@@ -55,9 +55,6 @@ pub fn stored(core: &Core, alert: v1::Alert, at: At, problems: &mut Problems) ->
         Of::NodeAlarm(when) => To::NodeAlarm(stored::NodeAlarm { names: alarm_names(when.names, at, problems) }),
     });
     let mut alert = Alert { name, when, queue, webhook, webhook_headers, webhook_secret };
-    if !alert.webhook_headers.is_empty() || !alert.webhook_secret.is_empty() {
-        core.require_version(version::ACCESS)?;
-    }
     if let Ok(existing) = core.raft.view(|machine| machine.alert_named(&alert.name)) {
         restore_secrets(&mut alert, &existing.alert);
     }

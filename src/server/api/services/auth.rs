@@ -6,8 +6,8 @@ use wharf_base::proto::v1;
 use wharf_base::tls::{check_token, new_token};
 use wharf_base::types::limits;
 use wharf_base::types::permission::{self, ADMIN, ANONYMOUS, Permissions};
+use wharf_machine::Reply;
 use wharf_machine::command::{ChangeAccess, Op};
-use wharf_machine::{Reply, version};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -56,7 +56,6 @@ fn lifetime_ms(expires: Option<prost_types::Duration>, problems: &mut Problems) 
 
 /// Makes a change, and waits until it is in force on the other nodes.
 async fn change(core: &Core, call: &Call, name: &str, change: Change) -> Result<(Option<v1::Principal>, u64), Refusal> {
-    core.require_version(version::ACCESS)?;
     let op = Op::ChangeAccess(ChangeAccess { name: name.to_owned(), change: Some(change) });
     let (reply, revision) = core.propose(Lane::Settle, op, call).await?;
     // The change stands, whether or not the others confirm it in time.
@@ -131,12 +130,6 @@ impl Rpc for v1::RotateTokenRequest {
         let overlap_ms =
             self.overlap.map_or(limits::TOKEN_OVERLAP_MS, |time| problems.duration_ms(At::Top, "overlap", &time));
         let lifetime_ms = lifetime_ms(self.expires, &mut problems);
-        let previous_expire = core
-            .raft
-            .view(|machine| machine.access().principals.get(&self.name).map_or(0, |known| known.previous_expire));
-        if overlap_ms > 0 && previous_expire > core.raft.wall().0 && !core.raft.has_version(version::ISOLATION) {
-            problems.bad(At::Top, "overlap", "an earlier overlap has not ended, and the cluster can keep only one until its upgrade is finalized; wait, or use 0 to end both");
-        }
         problems.check()?;
         let token = new_token(&*core.env.random);
         let rotate = Rotate { hash: hash(&token), overlap_ms, lifetime_ms };

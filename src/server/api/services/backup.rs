@@ -87,7 +87,7 @@ impl Api {
                     raft.payloads().fetch(queue, &package.id, package.create, package.stored.unwrap_or_default());
                 tokio::runtime::Handle::current().block_on(fetch).map(Some).map_err(io::Error::other)
             });
-            let payloads = payloads.deduplicating(machine_version >= wharf_machine::version::SHARED_PAYLOADS);
+            let payloads = payloads.deduplicating(true);
             backup::write(&header, &state, payloads, Responses { sender, percent: &percent, revision }, progress)
         });
         let end = futures::stream::once(written).filter_map(async |written| match written {
@@ -124,13 +124,7 @@ impl Write for Responses<'_> {
 
 impl Rpc for v1::ConfirmBackupRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        match core.require_version(version::BACKUP) {
-            Ok(()) => drop(core.propose(Lane::Settle, Op::NoteBackup(NoteBackup {}), call).await?),
-            // A new cluster raises its version in a moment, so the client retries.
-            Err(too_low) if core.raft.view(Machine::version) == 1 => return Err(too_low),
-            // During an upgrade, when backups matter most, the time is just not recorded.
-            Err(_) => {}
-        }
+        core.propose(Lane::Settle, Op::NoteBackup(NoteBackup {}), call).await?;
         Ok(v1::ConfirmBackupResponse { revision: core.revision() })
     }
 }
@@ -139,7 +133,6 @@ impl Rpc for v1::RestorePackagesRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_PER_SUBMIT, true);
-        let in_force = core.version_with_flow();
         let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
             let (at, mut package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
             problems.id(at, &package.id);
@@ -147,13 +140,8 @@ impl Rpc for v1::RestorePackagesRequest {
             let (added, own) =
                 std::mem::take(&mut package.labels).into_iter().partition(|(key, _)| key.starts_with("wharf."));
             problems.labels(at, &added);
-            let mut package = convert::new_package(
-                v1::NewPackage { labels: own, ..package },
-                at,
-                in_force,
-                &mut problems,
-                String::new,
-            );
+            let mut package =
+                convert::new_package(v1::NewPackage { labels: own, ..package }, at, &mut problems, String::new);
             package.labels.extend(added);
             let v1::RestoredPackage {
                 checkpoint,
@@ -184,19 +172,8 @@ impl Rpc for v1::RestorePackagesRequest {
         });
         let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
-        let is_conditional = details.iter().any(|details| details.conditional);
-        core.require_version(if is_conditional { version::RETURNING_PACKAGES } else { version::BACKUP })?;
-        if details.iter().flat_map(|details| &details.run).any(version::uses_workflows) {
-            core.require_version(version::WORKFLOWS)?;
-        }
-        if details.iter().flat_map(|details| &details.run).any(version::has_undos) {
-            core.require_version(version::ROLLBACKS)?;
-        }
         if details.iter().flat_map(|details| &details.run).any(|run| run.mark != 0) {
             core.require_version(version::UNWANTED_JOBS)?;
-        }
-        if details.iter().any(|details| details.run.as_ref().is_some_and(|run| !run.steps.is_empty())) {
-            core.require_version(version::STEPS)?;
         }
         core.check_forward_listeners(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();

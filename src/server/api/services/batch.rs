@@ -116,14 +116,7 @@ impl Rpc for v1::OpenBatchRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { name, callback, expire_after_idle, wait_for_dead } = self.clone();
         let mut problems = Problems::default();
-        let mut callback = [convert::template(
-            callback,
-            At::In("callback"),
-            LABELS,
-            "unique_key",
-            core.version_with_flow(),
-            &mut problems,
-        )];
+        let mut callback = [convert::template(callback, At::In("callback"), LABELS, "unique_key", &mut problems)];
         let idle_ms =
             expire_after_idle.map_or(DEFAULT_IDLE_MS, |idle| problems.lifetime_ms(At::Top, "expire_after_idle", &idle));
         problems.check()?;
@@ -146,7 +139,7 @@ impl Rpc for v1::SealBatchRequest {
 
 impl Rpc for v1::DeleteBatchRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let (_, revision) = change(core, call, self.name.clone(), Change::Delete(true)).await?;
-        Ok(v1::DeleteBatchResponse { revision })
+        let (batch, revision) = change(core, call, self.name.clone(), Change::Delete(true)).await?;
+        Ok(v1::DeleteBatchResponse { batch, revision })
     }
 }

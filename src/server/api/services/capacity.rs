@@ -3,9 +3,9 @@
 use wharf_base::proto::internal::RoutePolicy;
 use wharf_base::proto::v1;
 use wharf_base::types::permission::{Action, check_pattern};
+use wharf_machine::Machine;
 use wharf_machine::command::{Op, RateLimit, UpdateQuotaPolicy, UpdateRoutePolicy};
 use wharf_machine::view::QuotaView;
-use wharf_machine::{Machine, version};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -47,7 +47,6 @@ impl Rpc for v1::UpdateQuotaPolicyRequest {
             rate => convert::new_rate_limit(rate, At::Top, "submit_rate", &mut problems),
         };
         problems.check()?;
-        core.require_version(version::CEILINGS)?;
         let op = Op::UpdateQuotaPolicy(UpdateQuotaPolicy { pattern, ceiling_bytes, submit_rate });
         let (_, revision) = core.propose(Lane::Settle, op, call).await?;
         let view = core.raft.view(|machine| machine.quotas().find(|view| view.quota.pattern == self.pattern));
@@ -62,7 +61,7 @@ impl Rpc for v1::ListQuotaPoliciesRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let list = |machine: &Machine| {
-            let quotas = machine.quotas().filter(|_| machine.version() >= version::CEILINGS);
+            let quotas = machine.quotas();
             quotas.filter(|view| call.grant().allows(Action::Read, &view.quota.pattern)).map(quota_policy).collect()
         };
         let (policies, revision) = core.read(self.stale_ok, call, list).await?;
@@ -75,7 +74,6 @@ impl Rpc for v1::UpdateRoutePolicyRequest {
         let mut problems = Problems::default();
         let name = problems.queue(At::Top, "name", &self.name);
         problems.check()?;
-        core.require_version(version::OWNER_PAYS)?;
         let op = Op::UpdateRoutePolicy(UpdateRoutePolicy { name: name.clone(), required: self.required });
         let (_, revision) = core.propose(Lane::Settle, op, call).await?;
         let policy =

@@ -6,7 +6,7 @@ use wharf_base::types::{Revision, State, limits};
 use wharf_machine::command::{Cancel, NewPackage, Op, Replace, RetryJob};
 use wharf_machine::job::{Identity, Job};
 use wharf_machine::view::PackageView;
-use wharf_machine::{Machine, Reject, Reply, version};
+use wharf_machine::{Machine, Reject, Reply};
 
 use super::package::key;
 use super::package::submit::{admit_one, in_field};
@@ -47,8 +47,7 @@ pub(super) enum ToCancel {
 
 /// The record that a cancellation applies to. Runs on the leader.
 pub(super) async fn record_to_cancel(core: &Core, call: &Call, queue: &str, id: &str) -> Result<ToCancel, Refusal> {
-    let find =
-        |machine: &Machine| outcome(machine, call, queue, id).ok().filter(|_| machine.version() >= version::JOBS);
+    let find = |machine: &Machine| outcome(machine, call, queue, id).ok();
     let has_ended =
         |record: &PackageView| record.body.is_none() || record.state == State::Dead || record.has_unknown_outcome();
     let (mut record, mut revision) = (core.raft.view(find), Revision(0));
@@ -76,7 +75,7 @@ pub(super) fn dead_to_roll_back(
     id: &str,
 ) -> Result<Option<(String, String)>, Refusal> {
     let find = |machine: &Machine| {
-        let job = follow(machine, call, queue, id).ok().filter(|_| machine.version() >= version::FAMILY_ROLLBACKS)?;
+        let job = follow(machine, call, queue, id).ok()?;
         let (from, id) = (job.current.queue.to_string(), job.current.id.to_string());
         let to = machine.rollback_queue(&from, &id)?;
         Some((from, id, to))
@@ -118,7 +117,8 @@ impl Rpc for v1::GetJobRequest {
             *body = core.raft.payloads().load_one(body.clone()).await.map_err(Refusal::Payload)?;
         }
         let package = Some(convert::package(&view, self.with_payload));
-        Ok(v1::GetJobResponse { package, state, original, retriable, stranded, revision: revision.0 })
+        let resubmission = convert::resubmission_of(&view);
+        Ok(v1::GetJobResponse { package, resubmission, state, original, retriable, stranded, revision: revision.0 })
     }
 }
 
@@ -128,7 +128,6 @@ impl Rpc for v1::RetryJobRequest {
         let (queue, len) = (key(&queue, &id)?, payload.as_ref().map_or(0, |payload| payload.len()));
         problems.at_most(At::Top, "payload", len, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
         problems.check()?;
-        core.require_version(version::JOBS)?;
         let read =
             |machine: &Machine| to_retry(machine, call, queue.as_str(), &id).map(|job| (job.current, job.retry_in));
         let (current, to) = core.read(false, call, read).await?.0?;
@@ -167,7 +166,6 @@ impl Rpc for v1::ReplacePackageRequest {
             problems.bad(At::Top, "replacement", "is required");
         }
         problems.check()?;
-        core.require_version(version::JOBS)?;
 
         let new = admit_one(core, call, "replacement", &replacement.unwrap_or_default()).await?;
         let cancel = Some(Cancel {

@@ -8,7 +8,7 @@ use wharf_base::proto::v1;
 use wharf_base::types::limits::MAX_PROVIDER_BYTES;
 use wharf_base::types::permission::{ANONYMOUS, check_name};
 use wharf_machine::command::{ChangeProvider, Op, Provider};
-use wharf_machine::{Reject, Reply, version};
+use wharf_machine::{Reject, Reply};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -111,7 +111,6 @@ async fn with_keys(core: &Core, call: &Call, new: Provider) -> Result<(Provider,
 
 /// Makes a change, and waits until it is in force on the other nodes. Returns whether the provider existed, and the revision.
 async fn change(core: &Core, call: &Call, provider: Provider, delete: bool) -> Result<(bool, u64), Refusal> {
-    core.require_version(version::PROVIDERS)?;
     let op = Op::ChangeProvider(ChangeProvider { provider: Some(Box::new(provider)), delete, if_revision: None });
     let (reply, revision) = core.propose(Lane::Settle, op, call).await?;
     // The change stands, whether or not the others confirm it in time.
@@ -139,7 +138,6 @@ impl Rpc for v1::SetProviderRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let provider = validated(self.provider.clone().unwrap_or_default())?;
         // A new cluster accepts its admin token before it has stored the principal `admin`.
-        core.require_version(version::PROVIDERS)?;
         core.auth.enable_from_file().await;
         let (access, _) = core.read(false, call, |machine| machine.access().clone()).await?;
         if let Some(mapping) = provider.mappings.iter().find(|to| !access.principals.contains_key(&to.principal)) {

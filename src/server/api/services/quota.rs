@@ -1,10 +1,11 @@
 //! `QuotaService`: sets, deletes and lists the limits on groups of queues.
 
+use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::types::permission::{Action, check_pattern};
+use wharf_machine::Reply;
 use wharf_machine::command::{ChangeQuota, Op, Quota};
 use wharf_machine::view::QuotaView;
-use wharf_machine::{Reply, version};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -23,7 +24,6 @@ async fn change(core: &Core, call: &Call, at: At, quota: Quota, delete: bool) ->
     let mut problems = Problems::default();
     check_pattern(&quota.pattern).unwrap_or_else(|problem| problems.bad(at, "pattern", problem));
     problems.check()?;
-    core.require_version(version::ISOLATION)?;
     let (reply, revision) =
         core.propose(Lane::Settle, Op::ChangeQuota(ChangeQuota { quota: Some(quota), delete }), call).await?;
     Ok((matches!(reply, Reply::Count(1)), revision.0))
@@ -57,8 +57,15 @@ impl Rpc for v1::ListQuotasRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let is_visible = |view: &QuotaView| call.grant().allows(Action::Read, &view.quota.pattern);
+        let with_rate = |mut view: QuotaView| {
+            let is_limited = |limit: &_| core.submit_rates.is_exhausted(&view.quota.pattern, *limit, Instant::now());
+            view.exhausted = view.exhausted.or(view.quota.submit_rate.filter(is_limited).map(|_| "rate"));
+            view
+        };
         let (quotas, revision) = core
-            .read(self.stale_ok, call, |machine| machine.quotas().filter(is_visible).map(convert::quota).collect())
+            .read(self.stale_ok, call, |machine| {
+                machine.quotas().filter(is_visible).map(with_rate).map(convert::quota).collect()
+            })
             .await?;
         Ok(v1::ListQuotasResponse { quotas, revision: revision.0 })
     }

@@ -3,7 +3,6 @@
 use wharf_base::proto::v1;
 use wharf_machine::command::{Op, Suspend};
 use wharf_machine::steps::ERROR_BYTES;
-use wharf_machine::version;
 
 use super::worker::settle::{held, report};
 use crate::api::admission::validate::{At, Problems};
@@ -19,7 +18,6 @@ impl Rpc for v1::StartRollbackRequest {
         let mut problems = Problems::default();
         let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);
         problems.check()?;
-        core.require_version(version::ROLLBACKS)?;
         let rollback_cause = Some(cut(self.cause.clone(), ERROR_BYTES));
         let report = report(self.report.clone(), core);
         let op = Op::Suspend(Suspend { lease: Some(lease), rollback_cause, report, ..Suspend::default() });

@@ -7,17 +7,16 @@ use wharf_base::proto::internal::change_schedule::{Change, Create};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::schedule::{Overlap, When};
 use wharf_base::types::limits;
-use wharf_machine::command::{ChangeSchedule, Op, Schedule};
+use wharf_machine::access::Referrer;
+use wharf_machine::command::{ChangeSchedule, Command, OnBehalf, Op, Schedule};
 use wharf_machine::view::ScheduleView;
 use wharf_machine::{Machine, Reply, version};
 
-use super::failure::pattern;
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Method, Rpc};
-use crate::api::text::cut;
 use crate::cron::calendar::{self, Calendar};
 use crate::raft::handle::Lane;
 
@@ -40,14 +39,7 @@ pub const METHODS: &[Method] = &[
 pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), problems: &mut Problems) -> Schedule {
     let mut stored = Schedule {
         name: problems.queue(at, "name", &schedule.name),
-        package: Some(convert::template(
-            schedule.package,
-            package_at,
-            LABELS,
-            "id",
-            core.version_with_flow(),
-            problems,
-        )),
+        package: Some(convert::template(schedule.package, package_at, LABELS, "id", problems)),
         allow_overlap: schedule.overlap == Overlap::Allow as i32,
         ..Schedule::default()
     };
@@ -84,10 +76,6 @@ pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), p
     stored
 }
 
-fn error_summary(message: &str) -> String {
-    cut(pattern::summary(message).into_owned(), limits::MAX_FAILURE_SUMMARY_BYTES)
-}
-
 impl Resource for Arc<ScheduleView> {
     type Message = v1::Schedule;
 
@@ -121,6 +109,7 @@ impl Resource for Arc<ScheduleView> {
             running: _,
             handled_spans: _,
             last_id,
+            former_queue,
             last,
             fired,
             skipped,
@@ -130,7 +119,13 @@ impl Resource for Arc<ScheduleView> {
         } = ScheduleView::clone(self);
         let calendar = Calendar::of(&stored).ok().filter(|_| !paused);
         let times = std::iter::successors(Some(handled.max(core.raft.wall())), |after| calendar.as_ref()?.next(*after));
+        let owner = core.raft.view(|machine| machine.reference(Referrer::Schedule, &stored.name)?.owner.cloned());
+        let last_queue =
+            if former_queue.is_empty() && !last_id.is_empty() { self.queue().to_owned() } else { former_queue };
         v1::Schedule {
+            owner: owner.as_ref().map(|owner| owner.principal.to_string()).unwrap_or_default(),
+            suspended: owner.is_some_and(|owner| owner.suspended),
+            last_queue,
             paused,
             next_times: times.skip(1).take(NEXT_TIMES).map(convert::timestamp).collect(),
             last_id,
@@ -143,7 +138,7 @@ impl Resource for Arc<ScheduleView> {
             revision: revision.0,
             unrunnable: core
                 .raft
-                .view(|machine| machine.unrunnable_reason(self).map(error_summary))
+                .view(|machine| machine.unrunnable_reason(self).map(convert::failure_summary))
                 .unwrap_or_default(),
             ..convert::schedule(Schedule::clone(&stored))
         }
@@ -176,6 +171,32 @@ async fn change(
     Ok((if let Reply::Schedule(view) = reply { Some(view.message(core)) } else { None }, revision.0))
 }
 
+/// The owner of a schedule, if it has one. It fails if the schedule cannot keep that owner with its `new` definition.
+fn owner_to_keep(
+    core: &Core,
+    call: &Call,
+    existing: &ScheduleView,
+    new: &Schedule,
+) -> Result<Option<OnBehalf>, Refusal> {
+    let refuse = |problem: String| Err(Refusal::BadFields(vec![("keep_owner".to_owned(), problem)]));
+    // Where a result goes depends on the permissions of the owner, which the caller must not borrow.
+    let forward_to = |schedule: &Schedule| schedule.package.as_ref().map(|package| package.forward_to.clone());
+    if !call.grant().is_admin() && forward_to(new) != forward_to(&existing.stored) {
+        return refuse("is not possible when `forward_to` changes".to_owned());
+    }
+    core.raft.view(|machine| {
+        let owner = machine.reference(Referrer::Schedule, &new.name).and_then(|found| found.owner);
+        let Some(owner) = owner else { return Ok(None) };
+        if !owner.is_admin && machine.access().is_enabled() && !machine.may_own_schedule(&owner.principal, new) {
+            return refuse(format!(
+                "is not possible, because `{}` lacks a permission for this schedule",
+                owner.principal
+            ));
+        }
+        Ok(Some(OnBehalf { principal: owner.principal.to_string(), is_admin: owner.is_admin, ..Default::default() }))
+    })
+}
+
 impl Rpc for v1::CreateScheduleRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
@@ -186,12 +207,23 @@ impl Rpc for v1::CreateScheduleRequest {
             .check_templates(schedule.package.as_slice(), &[], |_| "schedule.package.payload".to_owned())
             .await?;
         let (name, warnings) = (schedule.name.clone(), super::warnings::of_schedule(&schedule));
-        if self.paused {
-            core.require_version(version::DECLARATIONS)?;
+        if self.paused || self.if_revision.is_some() {
+            core.require_version(version::SCHEDULE_EDITS)?;
         }
+        let existing = core.raft.view(|machine| machine.schedule(&name)).ok().filter(|_| self.keep_owner);
+        let owner = existing.map(|existing| owner_to_keep(core, call, &existing, &schedule)).transpose()?;
         let create = Change::Create(Create { schedule: Some(schedule), replace: self.replace, paused: self.paused });
-        let (schedule, revision) = change(core, call, &name, None, create).await?;
-        Ok(v1::CreateScheduleResponse { schedule, revision, warnings })
+        let op = Op::ChangeSchedule(ChangeSchedule { name, if_revision: self.if_revision, change: Some(create) });
+        let (reply, revision) = match owner {
+            None => core.propose(Lane::Settle, op, call).await?,
+            Some(None) => core.propose_unchanged(Lane::Settle, op, call).await?,
+            Some(Some(by)) => {
+                let by = OnBehalf { command: Some(Command { op: Some(op) }.into()), ..by };
+                core.propose_unchanged(Lane::Settle, Op::OnBehalf(by.into()), call).await?
+            }
+        };
+        let schedule = if let Reply::Schedule(view) = reply { Some(view.message(core)) } else { None };
+        Ok(v1::CreateScheduleResponse { schedule, revision: revision.0, warnings })
     }
 }
 
@@ -220,7 +252,8 @@ impl Rpc for v1::TriggerScheduleRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let trigger = Change::Trigger(calendar::format(core.raft.wall()));
         let (schedule, revision) = change(core, call, &self.name, None, trigger).await?;
-        let v1::Schedule { package, last_id, .. } = schedule.unwrap_or_default();
-        Ok(v1::TriggerScheduleResponse { queue: package.unwrap_or_default().queue, id: last_id, revision })
+        let v1::Schedule { package, last_id, last_time, .. } = schedule.unwrap_or_default();
+        let (queue, duplicate) = (package.unwrap_or_default().queue, last_time.is_none());
+        Ok(v1::TriggerScheduleResponse { queue, id: last_id, duplicate, revision })
     }
 }

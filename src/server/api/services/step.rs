@@ -12,7 +12,7 @@ use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Lease, Op, RecordSteps, ReportProgress, Signal, Suspend};
 use wharf_machine::steps::{DurableStep, ERROR_BYTES, Kind, Run, Status};
-use wharf_machine::{Machine, Reject, Reply, version};
+use wharf_machine::{Machine, Reject, Reply};
 
 use super::worker::capacity::{Fit, fit_step, fits_step, park};
 use super::worker::settle::{child_id, held, refused_children};
@@ -66,18 +66,11 @@ async fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Resul
         let (observation, signal) =
             self::observation(observed, At::Below("records", index, "observation"), &mut problems);
         problems.check()?;
-        check.core.require_version(if observation == Observation::Undo {
-            version::ROLLBACKS
-        } else {
-            version::WORKFLOWS
-        })?;
         let won_races = if observation == Observation::Seen { won_races } else { 0 };
         let step = Some(DurableStep { name, order, signal, won_races, ..DurableStep::default() });
         return Ok(Record { lease: Some(lease), step, backoff_ms: None, observation: observation.into() });
     }
     let backoff_ms = backoff.map(|backoff| problems.duration_ms(at, "backoff", &backoff));
-    let (order, attempts, backoff_ms) =
-        if check.core.raft.has_version(version::WORKFLOWS) { (order, attempts, backoff_ms) } else { (0, 0, None) };
     problems.word(at, "content_type", &content_type);
     if Status::try_from(status).unwrap_or_default() == Status::Unspecified {
         problems.bad(at, "status", "must be COMPLETED, PENDING or FAILED");
@@ -136,7 +129,6 @@ impl Rpc for v1::RecordStepsRequest {
         let mut problems = Problems::default();
         problems.items("records", self.records.len(), limits::MAX_SETTLEMENTS_PER_MESSAGE, true);
         problems.check()?;
-        core.require_version(version::STEPS)?;
         let mut records = Vec::new();
         let each = self.records.iter().cloned().enumerate();
         let checked = join_all(each.map(|(index, one)| record(Check { core, call }, index, one))).await;
@@ -189,7 +181,6 @@ fn wait(
     lease: &Lease,
     index: usize,
     v1::Wait { name, target, timeout, group }: v1::Wait,
-    in_force: u32,
     problems: &mut Problems,
 ) -> Wait {
     let (at, mut wait) = (At::Item("waits", index), Wait { name, group, ..Wait::default() });
@@ -214,7 +205,7 @@ fn wait(
         Some(Target::Resume(_)) => wait.set_kind(Kind::Run),
         Some(Target::Child(child)) => {
             let id = || child_id(&lease.id, lease.fence, index);
-            wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), in_force, problems, id));
+            wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), problems, id));
         }
         None => problems.bad(at, "target", "must be `sleep`, `sleep_until`, `signal`, `message`, `child` or `resume`"),
     }
@@ -234,16 +225,14 @@ impl Rpc for v1::SuspendPackageRequest {
         }
         let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
         let each = self.waits.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().enumerate();
-        let in_force = core.version_with_flow();
-        let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, in_force, &mut problems)).collect();
+        let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, &mut problems)).collect();
         let needs_any =
             waits.iter().any(|wait| wait.kind() != Kind::Unspecified || (wait.child.is_some() && wait.due.is_some()));
         if needs_any && !self.wake_on_any {
             problems.bad(At::Top, "wake_on_any", "must be set with `message`, `resume` or a child's timeout");
         }
         problems.check()?;
-        core.require_version(if needs_any { version::WORKFLOWS } else { version::STEPS })?;
-        let wake_on_any = self.wake_on_any && core.raft.has_version(version::WORKFLOWS);
+        let wake_on_any = self.wake_on_any;
         let (indexes, mut children): (Vec<_>, Vec<_>) =
             waits.iter_mut().enumerate().filter_map(|(index, wait)| Some((index, wait.child.take()?))).unzip();
         let field = |at: usize| format!("waits[{}].child.payload", indexes[at]);
@@ -297,9 +286,7 @@ pub(super) fn checked(core: &Core, signal: Signal, mut problems: Problems) -> Re
 impl Rpc for v1::SignalPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { queue, id, name, value, content_type, key } = self.clone();
-        let key = if core.raft.has_version(version::WORKFLOWS) { key } else { String::new() };
         let signal = checked(core, Signal { queue, id, name, value, content_type, key }, Problems::default())?;
-        core.require_version(version::STEPS)?;
         let (reply, revision) = core.propose(Lane::Settle, Op::Signal(signal), call).await?;
         Ok(v1::SignalPackageResponse { duplicate: matches!(reply, Reply::Count(0)), revision: revision.0 })
     }
@@ -336,7 +323,6 @@ impl Rpc for v1::ReportProgressRequest {
             problems.disk_full();
         }
         problems.check()?;
-        core.require_version(version::STEPS)?;
         let last = core.raft.view(|machine| machine.package(&lease.queue, &lease.id).ok()?.run?.progress.clone());
         if last.is_some_and(|last| {
             last.fence == lease.fence && core.env.clock.wall().0.abs_diff(last.time) < PROGRESS_INTERVAL_MS

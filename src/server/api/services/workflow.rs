@@ -2,9 +2,9 @@
 
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
+use wharf_machine::Reply;
 use wharf_machine::command::{ContinueAs, NamedStep, NewPackage, Op, RequestCancellation, SendMessage, Signal};
 use wharf_machine::steps::ERROR_BYTES;
-use wharf_machine::{Reply, version};
 
 use super::job::{ToCancel, dead_to_roll_back, record_to_cancel};
 use super::package::submit::{admit_one, in_field};
@@ -32,7 +32,6 @@ impl Rpc for v1::SendMessageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { mut queue, mut id, name, value, content_type, key, start } = self.clone();
         let (mut problems, mut admitted) = (Problems::default(), None);
-        core.require_version(version::WORKFLOWS)?;
         if let Some(start) = &start {
             if !queue.is_empty() || !id.is_empty() {
                 problems.bad(At::Top, "start", "cannot be combined with `queue` and `id`");
@@ -73,7 +72,6 @@ impl Rpc for v1::ContinuePackageRequest {
             check_name(&mut problems, At::Top, "read_signals", name);
         }
         problems.check()?;
-        core.require_version(version::WORKFLOWS)?;
         let new = [NewPackage {
             queue: lease.queue.clone(),
             id: lease.id.clone(),
@@ -109,7 +107,6 @@ impl Rpc for v1::RequestCancellationRequest {
         let queue = key(&queue, &id)?;
         let deadline_ms = cancel_deadline_ms(deadline, &mut problems);
         problems.check()?;
-        core.require_version(version::WORKFLOWS)?;
         let dead = dead_to_roll_back(core, call, queue.as_str(), &id)?;
         let takes_dead = dead.is_some();
         let (queue, id) = match dead {
@@ -128,11 +125,10 @@ impl Rpc for v1::RequestCancellationRequest {
     }
 }
 
-fn named_step(core: &Core, queue: &str, id: &str, step: &str) -> Result<NamedStep, Refusal> {
+fn named_step(queue: &str, id: &str, step: &str) -> Result<NamedStep, Refusal> {
     let (queue, mut problems) = (key(queue, id)?.to_string(), Problems::default());
     check_name(&mut problems, At::Top, "step", step);
     problems.check()?;
-    core.require_version(version::WORKFLOWS)?;
     Ok(NamedStep { queue, id: id.to_owned(), step: step.to_owned() })
 }
 
@@ -146,7 +142,7 @@ async fn counted(core: &Core, call: &Call, op: Op) -> Result<(u64, u64), Refusal
 
 impl Rpc for v1::RetryFromStepRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let NamedStep { queue, id, step } = named_step(core, &self.queue, &self.id, &self.step)?;
+        let NamedStep { queue, id, step } = named_step(&self.queue, &self.id, &self.step)?;
         let (queue, id) = core.read(false, call, |machine| machine.current_copy(&queue, &id)).await?.0?;
         Check { core, call }.redrive(queue.as_str(), "")?;
         let op = Op::RetryFromStep(NamedStep { queue: queue.to_string(), id, step });
@@ -157,7 +153,7 @@ impl Rpc for v1::RetryFromStepRequest {
 
 impl Rpc for v1::EndSleepRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let op = Op::EndSleep(named_step(core, &self.queue, &self.id, &self.step)?);
+        let op = Op::EndSleep(named_step(&self.queue, &self.id, &self.step)?);
         let (ended, revision) = counted(core, call, op).await?;
         Ok(v1::EndSleepResponse { ended: ended > 0, revision })
     }

@@ -103,7 +103,7 @@ impl Drop for Node {
 
 /// Starts `running` nodes of a cluster of `size`.
 async fn nodes(size: usize, running: usize) -> Vec<Node> {
-    nodes_of_version(size, running, 1).await
+    nodes_of_version(size, running, wharf_machine::version::CURRENT).await
 }
 
 async fn nodes_of_version(size: usize, running: usize, machine_version: u32) -> Vec<Node> {

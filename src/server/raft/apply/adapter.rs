@@ -118,7 +118,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: Snapshot) -> io::Result<()> {
-        // Conflicting entries were truncated for this snapshot. Releases before 0.3.0 cannot start if a crash leaves both.
+        // Conflicting entries were truncated for this snapshot. The truncation must reach the disk first.
         let (done, flushed) = tokio::sync::oneshot::channel();
         self.log.log().append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
         flushed.await.map_err(io::Error::other)??;

@@ -1,7 +1,7 @@
 //! Follows Raft's leadership state, and starts and stops serving as the leader.
 //!
 //! Invariants: a new leader serves nothing until a read barrier has passed and its `LeaderStarted` is applied. Its state then has
-//! every acknowledged write. When leadership ends, queued proposals are rejected, those in flight are answered, the effect feed
+//! every acknowledged write, and a machine version that the API supports. When leadership ends, queued proposals are rejected, those in flight are answered, the effect feed
 //! stops, and `Standing` is updated, in that order.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{Command, LeaderStarted, Op, RaiseVersion};
+use wharf_machine::version;
 
 use crate::raft::apply::{Raft, State};
 use crate::raft::cluster::membership::reconfig::Reconfig;
@@ -231,14 +232,37 @@ impl Leadership {
         if !self.commit(Op::LeaderStarted(LeaderStarted { term, node: self.peers.node })).await {
             return false;
         }
-        // A new cluster is at version 1. A queue that it created then would keep the oldest defaults.
-        if self.state.machine.read().version() > 1 {
+        let in_force = self.state.machine.read().version();
+        let needed = version::OLDEST_SERVED.min(self.peers.machine_version());
+        if in_force >= needed {
             return true;
         }
-        let version = self.reconfig.first_version().await;
-        // The test helpers of the Go and Java SDKs wait for this line.
-        tracing::info!(version, "raising the machine version of the new cluster");
-        version == 1 || self.commit(Op::RaiseVersion(RaiseVersion { version })).await
+        let supported = self.supported_version(needed).await;
+        let version = if version::OLD_DATA.contains(&in_force) {
+            // `Reconfig` raises it further, once all members agree.
+            tracing::info!(from = in_force, version = needed, "raising the machine version of the old data");
+            needed
+        } else {
+            // The test helpers of the Go and Java SDKs wait for this line.
+            tracing::info!(version = supported, "raising the machine version of the new cluster");
+            supported
+        };
+        self.commit(Op::RaiseVersion(RaiseVersion { version })).await
+    }
+
+    /// Waits until every member that responds supports the version `needed`, and returns the highest that they all do.
+    async fn supported_version(&self, needed: u32) -> u32 {
+        let mut has_warned = false;
+        loop {
+            let supported = self.reconfig.supported_version().await;
+            if supported >= needed {
+                return supported;
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(supported, needed, "not serving until every running member has been upgraded");
+            }
+            sleep(CHECK_EVERY).await;
+        }
     }
 
     /// Proposes a command before the leader serves, until it is applied. Returns false if the node is stopping.

@@ -421,10 +421,6 @@ impl Proposer {
         self.enqueue(team, lane, self.frame(command), responder, |phase| matches!(phase, Phase::Open(_)));
     }
 
-    pub fn send_framed(&self, lane: Lane, command: Framed, responder: Responder) {
-        self.enqueue(Team::default(), lane, command, responder, |phase| matches!(phase, Phase::Open(_)));
-    }
-
     /// Proposes `LeaderStarted`, before this node accepts other commands.
     pub fn send_first(&self, command: &Command, responder: Responder) {
         self.enqueue(Team::default(), Lane::Settle, self.frame(command), responder, |phase| phase.term().is_some());

@@ -11,7 +11,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 use wharf_base::types::{Ticks, Wall, limits};
 use wharf_machine::command::{Advance, Command, Op, RewindClock, Tick};
-use wharf_machine::version;
 use wharf_machine::view::Summary;
 
 use super::proposer::Proposer;
@@ -47,7 +46,7 @@ pub async fn run(
         }
         let summary = state.machine.read().summary();
         let wall = stamper.wall();
-        if is_far_ahead(summary.wall, wall) && summary.machine_version >= version::BOUNDED {
+        if is_far_ahead(summary.wall, wall) {
             tracing::warn!(
                 by_ms = summary.wall.since(wall),
                 "the cluster's wall clock is ahead of the nodes' clocks; setting it back"

@@ -26,7 +26,6 @@ use wharf_base::proto::internal::append_response::Outcome;
 use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::proto::{internal as pb, outgoing};
 use wharf_base::types::{NodeId, limits};
-use wharf_machine::version;
 use wharf_storage::acknowledged::Position;
 use wharf_storage::payloads::PayloadFiles;
 
@@ -205,13 +204,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             self.network.peers.acks.conflict(self.target, acked, previous.index);
         }
         self.network.peers.record_response(self.target, self.member.incarnation, response.health);
-        // Release 0.1.0 omits the log id where the request implies it.
-        let log_id = match response.outcome() {
-            Outcome::Success => request.last_log_id().as_ref().map(convert::log_id_to_proto),
-            Outcome::Conflict => request.prev_log_id.as_ref().map(convert::log_id_to_proto),
-            Outcome::Partial | Outcome::HigherVote => response.log_id,
-        };
-        Ok(convert::append_result(pb::AppendResponse { log_id, ..response }).map_err(malformed)?)
+        Ok(convert::append_result(response).map_err(malformed)?)
     }
 
     fn stream_append<'s, S>(
@@ -313,12 +306,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let Snapshot::Kept(kept) = snapshot.snapshot else {
             return Err(Unreachable::from_string("cannot send a snapshot that is not on disk yet").into());
         };
-        let Network { peers, payloads: files, progress, space, blocking, .. } = &self.network;
-        let peer = peers.members().into_iter().find(|peer| peer.node == self.target);
-        // Its release decides the form of the transfer.
-        let heard = peer
-            .and_then(|peer| peer.heard)
-            .ok_or_else(|| Unreachable::from_string("the member has not answered yet"))?;
+        let Network { payloads: files, progress, space, blocking, .. } = &self.network;
         let transfer = progress.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         // A payload never grows a record by more than its length, because it replaces its location.
         let size_bytes = kept.state_bytes + kept.payloads.payload_bytes();
@@ -330,13 +318,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             membership: Some(convert::membership_to_proto(snapshot.meta.last_membership.membership())),
             snapshot_id: String::new(),
             size_bytes,
-            mode: pb::snapshot_head::Mode::Full.into(),
+            mode: pb::snapshot_head::Mode::Delta.into(),
         };
-        let is_incremental = heard.machine_version >= version::SHARED_PAYLOADS;
         let sender = Sender { client: self.client(), snapshot: kept, head, files, space, blocking: *blocking };
         let call = async {
             let start = Instant::now();
-            let status = match sender.send(is_incremental).await {
+            let status = match sender.send().await {
                 Ok(response) => {
                     transfer.end(None);
                     return Ok(response);

@@ -393,40 +393,49 @@ async fn a_learner_that_moves_with_only_a_vote_is_found_once_it_is_added_again()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_machine_version_rises_once_every_member_supports_it() {
-    let mut cluster = Cluster::started(3).await;
+    const OLD: u32 = wharf_machine::version::OLDEST_SERVED;
+    const NEW: u32 = wharf_machine::version::CURRENT;
+    let mut cluster = Cluster::new(3);
+    cluster.versions.fill(OLD);
+    for node in 1..=3 {
+        cluster.start(node).await;
+    }
+    cluster.leader().await;
     let version = |handle: &Handle| handle.view(|machine| machine.summary().machine_version);
     for node in 1..=3 {
-        assert_eq!(version(&cluster.handle(node)), 1);
+        let handle = cluster.handle(node);
+        eventually("the old version", || if version(&handle) == OLD { Ok(()) } else { Err(node) }).await;
+        drop(handle);
         cluster.kill(node).await;
-        cluster.versions[node as usize - 1] = if node == 3 { 1 } else { 2 };
+        cluster.versions[node as usize - 1] = if node == 3 { OLD } else { NEW };
         cluster.start(node).await;
         cluster.leader().await;
     }
     let leader = cluster.leader().await;
     let reported = || match leader.reconfig().view().members.values().map(|seen| seen.version).collect::<Vec<_>>() {
-        versions if versions == [Some(2), Some(2), Some(1)] => Ok(()),
+        versions if versions == [Some(NEW), Some(NEW), Some(OLD)] => Ok(()),
         versions => Err(versions),
     };
     eventually("every member's version", reported).await;
-    assert_eq!(leader.reconfig().view().version_to_raise(1), None, "node 3 does not support version 2");
-    assert_eq!(version(&leader), 1);
+    assert_eq!(leader.reconfig().view().version_to_raise(OLD), None, "node 3 does not support the new version");
+    assert_eq!(version(&leader), OLD);
 
     cluster.kill(3).await;
-    cluster.versions[2] = 2;
+    cluster.versions[2] = NEW;
     cluster.start(3).await;
     for node in 1..=3 {
         let handle = cluster.handle(node);
-        eventually("version 2", || if version(&handle) == 2 { Ok(()) } else { Err(node) }).await;
+        eventually("the new version", || if version(&handle) == NEW { Ok(()) } else { Err(node) }).await;
     }
 
     // An older node is not added, and a downgraded member stops before it applies the newer entries.
     let joins = cluster.join().await;
     let addr = cluster.addrs[joins as usize - 1].to_string();
     let refused = cluster.leader().await.add_member(joins, &addr, false, false, WAIT).await;
-    assert_eq!(refused, Err(Error::TooOld { node: joins, knows: 1, needs: 2 }));
+    assert_eq!(refused, Err(Error::TooOld { node: joins, knows: 1, needs: NEW }));
     let falls = cluster.follower().await.node();
     cluster.kill(falls).await;
-    cluster.versions[falls as usize - 1] = 1;
+    cluster.versions[falls as usize - 1] = OLD;
     // It fails at startup, or later when the leader reports that those entries are committed.
     let reported = match cluster.try_start(falls).await {
         Err(refused) => refused,

@@ -101,7 +101,7 @@ pub(super) fn free_addr() -> SocketAddr {
 }
 
 impl Cluster {
-    fn new(size: usize) -> Self {
+    pub(super) fn new(size: usize) -> Self {
         let addrs = (0..size).map(|_| free_addr()).collect();
         let stores = (0..size).map(|at| Store::new(100 + at as u64)).collect();
         let (versions, nodes) = (vec![1; size], (0..size).map(|_| None).collect());

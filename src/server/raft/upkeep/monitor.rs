@@ -12,7 +12,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{CheckState, Command, Op, SetNodeMemory};
-use wharf_machine::version;
 
 use super::shortages;
 use crate::raft::apply::{Raft, State};
@@ -100,9 +99,9 @@ impl Monitor {
         self.standing.borrow().leading.is_some()
     }
 
-    /// Proposes a command of the machine version `BOUNDED`, if this node can. It is not retried.
+    /// Proposes a command if this node leads. It is not retried.
     fn propose(&self, op: Op) {
-        if self.leads() && self.state.machine.read().version() >= version::BOUNDED {
+        if self.leads() {
             self.proposer.send(Lane::Settle, &Command { op: Some(op) }, Responder::None);
         }
     }

@@ -12,7 +12,6 @@ mod credentials;
 mod health;
 mod request;
 mod settings;
-mod socket;
 mod transport;
 
 use std::convert::Infallible;
@@ -221,13 +220,9 @@ impl Endpoint {
 
     async fn post(&self, delivery: &Delivery, id: &str) -> Outcome {
         let credentials = self.credentials.current();
-        let mut signature = None;
-        let build = || {
-            let mut request = request::build(&self.settings.url, &credentials.headers, delivery);
-            signature = credentials.sign(&mut request, id, self.env.clock.wall());
-            request
-        };
-        let response = self.transport.send(build, self.settings.run_timeout.unwrap_or(DEFAULT_RUN_TIMEOUT)).await;
+        let mut request = request::build(&self.settings.url, &credentials.headers, delivery);
+        let signature = credentials.sign(&mut request, id, self.env.clock.wall());
+        let response = self.transport.send(request, self.settings.run_timeout.unwrap_or(DEFAULT_RUN_TIMEOUT)).await;
         match response {
             Ok(response) => self.interpret(response, |text| credentials.redact(text, signature.as_deref())),
             Err(Error::Connect(why)) => Outcome::NotSent(why),

@@ -25,10 +25,7 @@ pub fn extra_header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue)
 }
 
 pub fn build(url: &Webhook, extra: &HeaderMap, delivery: &Delivery) -> Request<Bytes> {
-    let mut request = Request::post(url.target())
-        .header(header::HOST, url.host())
-        .header(header::CONNECTION, "close")
-        .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
+    let mut request = wharf_server::notify::http::request(http::Method::POST, url)
         .header(header::CONTENT_TYPE, "application/octet-stream")
         // Some servers require it even for an empty body.
         .header(header::CONTENT_LENGTH, delivery.payload.len())

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1;
 use wharf_base::types::{NodeId, limits};
-use wharf_machine::version;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
@@ -51,7 +50,6 @@ impl Rpc for v1::AddMemberRequest {
 impl Rpc for v1::AddStandbyRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         check_newcomer(self.node, &self.peer_addr)?;
-        require_settings(core, call).await?;
         let changed = core.raft.add_standby(self.node, &self.peer_addr, call.left()).await?;
         let (members, mut problems) = (members(core, &core.raft.status()), Problems::default());
         if members.iter().any(|member| member.node == self.node && member.voter) {
@@ -64,7 +62,6 @@ impl Rpc for v1::AddStandbyRequest {
 
 impl Rpc for v1::SetPriorityRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        require_settings(core, call).await?;
         core.raft.set_priority(self.node, self.priority, call.left()).await?;
         Ok(v1::SetPriorityResponse { members: members(core, &core.raft.status()), revision: core.revision() })
     }
@@ -97,14 +94,6 @@ impl Rpc for v1::SafeToStopRequest {
         let (safe, reason) = core.raft.safe_to_stop(self.node).await?;
         Ok(v1::SafeToStopResponse { safe, reason, revision: core.revision() })
     }
-}
-
-/// Waits briefly for the machine version, because a cluster may be configured as soon as it has formed.
-async fn require_settings(core: &Core, call: &Call) -> Result<(), Refusal> {
-    if core.reaches_version(version::MEMBER_SETTINGS, call).await {
-        return Ok(());
-    }
-    core.require_version(version::MEMBER_SETTINGS)
 }
 
 fn check_newcomer(node: NodeId, peer_addr: &str) -> Result<(), Refusal> {

@@ -254,7 +254,12 @@ impl Reconciler {
             }
         };
         let (schedule, name) = (Some(convert::schedule(task.schedule.clone())), task.name());
-        let request = v1::CreateScheduleRequest { schedule, replace: stored.is_some(), paused: !inherits.is_empty() };
+        let request = v1::CreateScheduleRequest {
+            schedule,
+            replace: stored.is_some(),
+            paused: !inherits.is_empty(),
+            ..Default::default()
+        };
         let response = self.core.execute(&self.call.for_cleanup(), request).await?;
         let action = match stored {
             None => "created",

@@ -1,17 +1,16 @@
 //! FailureService: the part of SelectionService that selects dead packages by their error pattern.
 
-pub(crate) mod pattern;
-
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::package_filter::Condition;
+use wharf_machine::Reject;
 use wharf_machine::select::Action;
-use wharf_machine::{Reject, version};
 
 use super::selection::change::{Change, Resume};
 use super::selection::filter::Selection;
 use super::selection::groups;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::pattern;
 use crate::api::request::{Call, Core, Method, Placement, Rpc};
 
 pub const METHODS: &[Method] = &[
@@ -68,7 +67,6 @@ async fn resolve(
         pattern::PATTERN_BYTES,
     );
     problems.check()?;
-    core.require_version(version::RESOLVE_DEAD)?;
     let selection = Selection::of(Some(v1::PackageFilter { error_pattern, max_revision, ..dead_in(queue) }))?;
     let change =
         Change { core, call, selection, action, reason: String::new(), deadline_ms: 0, force: false, validate_only };

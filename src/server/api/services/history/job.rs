@@ -31,7 +31,11 @@ impl Rpc for v1::GetJobHistoryRequest {
         let body = body.filter(|body| (1..=limits::HISTORY_PAYLOAD_BYTES).contains(&body.payload_len()));
         let loaded = core.raft.payloads().load(body.into_iter().collect()).await.pop().and_then(Result::ok);
         let payload = loaded.map(|body| body.share_payload()).unwrap_or_default();
-        let stored = stored.map(|view| v1::Package { payload, ..convert::package(&view, false) });
+        let stored = stored.map(|view| v1::HistoryEntry {
+            package: Some(v1::Package { payload, ..convert::package(&view, false) }),
+            resubmission: convert::resubmission_of(&view),
+            attempts: Vec::new(),
+        });
         let query = Query { queue, id: self.id.clone(), page_size: limits::HISTORY_PAGE, ..Query::default() };
         let revision = core.raft.changes().latest().0;
         let response = core.history.read(move |history| jobs(history, query, stored, latest), call.left()).await?;
@@ -42,7 +46,7 @@ impl Rpc for v1::GetJobHistoryRequest {
 fn jobs(
     history: &History,
     query: Query,
-    stored: Option<v1::Package>,
+    stored: Option<v1::HistoryEntry>,
     latest: Wall,
 ) -> Result<v1::GetJobHistoryResponse, Error> {
     let mut page = history.list(&query)?;
@@ -50,15 +54,16 @@ fn jobs(
         page = history.list(&Query { after: page.next, ..query.clone() })?;
     }
     let finished = page.entries.into_iter().filter(|(row, _)| row.create_ms <= latest.0);
-    let mut records: Vec<_> = stored.into_iter().chain(finished.filter_map(|row| entry(row).package)).collect();
+    let entries = stored.into_iter().chain(finished.map(entry));
+    let mut records: Vec<_> = entries.filter_map(|entry| Some((entry.package?, entry.resubmission))).collect();
     // The sort is stable, so the latest state of each record stays first.
-    records.sort_by_key(|record| std::cmp::Reverse(record.create_revision));
-    records.dedup_by_key(|record| record.create_revision);
+    records.sort_by_key(|(record, _)| std::cmp::Reverse(record.create_revision));
+    records.dedup_by_key(|(record, _)| record.create_revision);
 
     let mut response = v1::GetJobHistoryResponse { covered_revision: page.covered, ..Default::default() };
     response.has_earlier_jobs = page.next.is_some();
     let mut bytes = 0;
-    for records in records.chunk_by(|one, other| one.create_time == other.create_time) {
+    for records in records.chunk_by(|(one, _), (other, _)| one.create_time == other.create_time) {
         if bytes > limits::MAX_LIST_BYTES / 2 {
             response.has_earlier_jobs = true;
             break;
@@ -71,9 +76,11 @@ fn jobs(
 }
 
 /// `records` are those of one job, newest first.
-fn job(history: &History, records: &[v1::Package]) -> Result<v1::JobHistory, Error> {
-    let mut package = v1::Package { checkpoint: Default::default(), ..records[0].clone() };
-    let first = records[records.len() - 1].create_revision;
+fn job(history: &History, records: &[(v1::Package, Option<v1::Resubmission>)]) -> Result<v1::JobHistory, Error> {
+    let mut package = v1::Package { checkpoint: Default::default(), ..records[0].0.clone() };
+    // A copy that has returned from a dead-letter queue has lost some options.
+    let (oldest, resubmission) = records[records.len() - 1].clone();
+    let first = oldest.create_revision;
     let last = if package.finish_time.is_some() { package.revision } else { u64::MAX };
     let gaps: Vec<_> = history.gaps()?.into_iter().filter(|gap| gap.from <= last && first <= gap.to).collect();
     let is_in_gap = gaps.iter().any(|gap| (gap.from..=gap.to).contains(&package.create_revision));
@@ -88,7 +95,7 @@ fn job(history: &History, records: &[v1::Package]) -> Result<v1::JobHistory, Err
         None => Omission::NotRecorded as i32,
     };
     let (mut runs, mut has_earlier_runs) = (Vec::new(), false);
-    for record in records {
+    for (record, _) in records {
         for row in history.attempts_of(&record.queue, &record.id, record.create_revision)?.into_iter().rev() {
             let mut run = v1::JobRun::default();
             match history.log(&row)? {
@@ -108,5 +115,5 @@ fn job(history: &History, records: &[v1::Package]) -> Result<v1::JobHistory, Err
     }
     runs.reverse();
     let gaps = gaps.iter().map(gap).collect();
-    Ok(v1::JobHistory { package: Some(package), payload_omission, runs, gaps, has_earlier_runs })
+    Ok(v1::JobHistory { package: Some(package), payload_omission, runs, gaps, has_earlier_runs, resubmission })
 }

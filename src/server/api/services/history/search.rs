@@ -240,7 +240,11 @@ impl Search<'_> {
                 let attempts = core.history.attempts(queue, id, view.create_revision.0, self.call.left()).await?;
                 let attempts = attempts.into_iter().map(attempt).collect();
                 let package = v1::Package { checkpoint: Default::default(), ..convert::package(&view, false) };
-                self.add(v1::HistoryEntry { package: Some(package), attempts });
+                self.add(v1::HistoryEntry {
+                    package: Some(package),
+                    attempts,
+                    resubmission: convert::resubmission_of(&view),
+                });
             }
         }
         Ok(next.map_or(Position::Recorded(None), |next| Position::Stored(Some(next))))

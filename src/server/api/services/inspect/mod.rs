@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::cluster_service_client::ClusterServiceClient;
 use wharf_base::types::permission::Action;
-use wharf_base::types::{NodeId, Wall, alarms, limits};
+use wharf_base::types::{NodeId, Wall, limits};
 use wharf_machine::Reject;
 use wharf_machine::view::{PackageView, QueueView};
 
@@ -95,17 +95,12 @@ async fn status_of(core: &Core, call: &Call, node: NodeId) -> Result<v1::GetStat
     let mut client = ClusterServiceClient::new(core.raft.peer_channel(node).ok_or("its address is unknown")?);
     let request = client.get_status(peer_request(call, v1::GetStatusRequest::default()));
     let until = call.ends().min(Instant::now() + core.raft.peer_timeout(STATUS_TIMEOUT_MS));
-    let mut status = match timeout_at(until, request).await {
-        Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(error)) if crate::api::errors::reason(&error).is_some() => return Err(error.message().to_owned()),
-        Ok(Err(_)) => return Err("the connection failed".to_owned()),
-        Err(_) => return Err("it did not answer in time".to_owned()),
-    };
-    // Older releases send no remedies.
-    for alarm in status.alarms.iter_mut().filter(|alarm| alarm.remedy.is_empty()) {
-        alarm.remedy = alarms::remedy(&alarm.name).to_owned();
+    match timeout_at(until, request).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(error)) if crate::api::errors::reason(&error).is_some() => Err(error.message().to_owned()),
+        Ok(Err(_)) => Err("the connection failed".to_owned()),
+        Err(_) => Err("it did not answer in time".to_owned()),
     }
-    Ok(status)
 }
 
 impl Rpc for v1::GetActivityRequest {

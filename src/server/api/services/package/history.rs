@@ -108,7 +108,11 @@ pub(crate) fn time(ms: u64) -> Option<Timestamp> {
 }
 
 pub(crate) fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEntry {
+    let options = row.options.clone().unwrap_or_default();
     let package = v1::Package {
+        reply_to: options.reply_to,
+        forward_to: options.forward_to,
+        batch: options.batch,
         queue: row.queue,
         id: row.id,
         kind: row.kind,
@@ -135,7 +139,8 @@ pub(crate) fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEnt
         revision: row.revision,
         ..Default::default()
     };
-    v1::HistoryEntry { package: Some(package), attempts: attempts.into_iter().map(attempt).collect() }
+    let resubmission = Some(convert::resubmission(&package, row.options.as_ref()));
+    v1::HistoryEntry { package: Some(package), resubmission, attempts: attempts.into_iter().map(attempt).collect() }
 }
 
 pub fn attempt(row: Attempt) -> v1::Attempt {
@@ -157,6 +162,7 @@ pub fn attempt(row: Attempt) -> v1::Attempt {
 fn failure(row: Failure) -> v1::Failure {
     v1::Failure {
         cause: row.cause as i32,
+        summary: convert::failure_summary(&row.message),
         message: row.message,
         code: row.code,
         time: time(row.time_ms),

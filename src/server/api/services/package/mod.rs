@@ -98,7 +98,7 @@ impl Api {
         call: &Call,
         request: v1::WaitPackageRequest,
     ) -> Result<v1::WaitPackageResponse, Status> {
-        if call.forwarded && self.core.raft.has_version(version::JOBS) {
+        if call.forwarded {
             return Box::pin(self.route(call, request)).await;
         }
         let v1::WaitPackageRequest { queue, id } = request;
@@ -157,12 +157,7 @@ impl Api {
     /// Asks the leader for the record that has the job's outcome, or will have it.
     async fn read_outcome(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::WaitPackageResponse, Status> {
         let (queue, id) = (name.to_string(), id.to_owned());
-        if self.core.raft.has_version(version::JOBS) {
-            return self.read_in_turn(call, v1::WaitPackageRequest { queue, id }).await;
-        }
-        let v1::GetPackageResponse { package, revision } =
-            self.read_in_turn(call, v1::GetPackageRequest { queue, id, ..Default::default() }).await?;
-        Ok(v1::WaitPackageResponse { package, revision })
+        self.read_in_turn(call, v1::WaitPackageRequest { queue, id }).await
     }
 
     async fn read_in_turn<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
@@ -203,8 +198,7 @@ impl Api {
         let v1::CallPackageRequest { package, goes_on } = request;
         let mut package = package.unwrap_or_default();
         let mut problems = Problems::default();
-        let in_force = self.core.version_for(std::slice::from_ref(&package), call).await;
-        let checked = validated(package.clone(), in_force, &mut problems, &self.core);
+        let checked = validated(package.clone(), &mut problems, &self.core);
         if !problems.is_empty() {
             let request = v1::CallPackageRequest { package: Some(package), goes_on };
             return Box::pin(self.route(call, request)).await;
@@ -278,8 +272,8 @@ impl Rpc for v1::WaitPackageRequest {
 }
 
 /// Validates and converts the package of a `CallPackage`.
-fn validated(package: v1::NewPackage, in_force: u32, problems: &mut Problems, core: &Core) -> NewPackage {
-    convert::new_package(package, At::In("package"), in_force, problems, || convert::mint_id(&core.env))
+fn validated(package: v1::NewPackage, problems: &mut Problems, core: &Core) -> NewPackage {
+    convert::new_package(package, At::In("package"), problems, || convert::mint_id(&core.env))
 }
 
 /// Converts the error of the internal submit, and rewrites its field paths to those of the `CallPackageRequest`.
@@ -304,8 +298,7 @@ impl Rpc for v1::CallPackageRequest {
 
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        let queue =
-            validated(self.package.clone().unwrap_or_default(), core.raft.machine_version(), &mut problems, core).queue;
+        let queue = validated(self.package.clone().unwrap_or_default(), &mut problems, core).queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
         Err(core.rejections.report_request(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }

@@ -168,8 +168,7 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
         return refused;
     }
     let check = Check { core, call };
-    let in_force = core.version_for(&packages, call).await;
-    let mut admitted = prepare(packages.into_owned(), atomic, &core.env, in_force, |package| check.package(package));
+    let mut admitted = prepare(packages.into_owned(), atomic, &core.env, |package| check.package(package));
     if admitted.refusal.is_some() {
         return admitted;
     }
@@ -207,7 +206,7 @@ pub fn in_field(field: &str, mut refusal: Refusal) -> Refusal {
         }
     };
     match &mut refusal {
-        Refusal::BadFields(fields) | Refusal::NotYetSupported(fields) => {
+        Refusal::BadFields(fields) => {
             fields.iter_mut().for_each(|(path, _)| rename(path));
         }
         Refusal::Reject(Reject::BadField { field, .. }) => rename(field),
@@ -233,7 +232,6 @@ fn prepare(
     packages: Vec<v1::NewPackage>,
     atomic: bool,
     env: &Env,
-    in_force: u32,
     authorize: impl Fn(&v1::NewPackage) -> Authorization,
 ) -> Admitted {
     let count = packages.len();
@@ -250,7 +248,7 @@ fn prepare(
             return None;
         }
         let at = At::Item("packages", index);
-        let package = convert::new_package(package, at, in_force, &mut problems, || convert::mint_id(env));
+        let package = convert::new_package(package, at, &mut problems, || convert::mint_id(env));
         if problems.is_empty() {
             let (queue, id) = (package.queue.clone(), package.id.clone());
             results.push(v1::SubmitResult { queue, id, ..Default::default() });
@@ -481,11 +479,11 @@ mod tests {
     #[test]
     fn a_bad_package_is_refused_alone_unless_the_request_is_atomic() {
         let packages = vec![package("q"), package("no queue"), package("r")];
-        let prepared = prepare(packages.clone(), false, &Env::real(), u32::MAX, |_| Ok(()));
+        let prepared = prepare(packages.clone(), false, &Env::real(), |_| Ok(()));
         assert_eq!(codes(&prepared.results), [0, tonic::Code::InvalidArgument as i32, 0]);
         assert_eq!(prepared.submit.packages.len(), 2);
 
-        let prepared = prepare(packages, true, &Env::real(), u32::MAX, |_| Ok(()));
+        let prepared = prepare(packages, true, &Env::real(), |_| Ok(()));
         let (bad, other) = (tonic::Code::InvalidArgument as i32, tonic::Code::FailedPrecondition as i32);
         assert_eq!(codes(&prepared.results), [other, bad, other]);
         assert!(prepared.submit.packages.is_empty());

@@ -148,8 +148,7 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     let mint = || convert::mint_id(&core.env);
     // A placeholder for the destination queues.
     let package = v1::NewPackage { queue: "any".to_owned(), ..package };
-    let in_force = core.version_for(std::slice::from_ref(&package), call).await;
-    let mut package = convert::new_package(package, At::In("package"), in_force, &mut problems, mint);
+    let mut package = convert::new_package(package, At::In("package"), &mut problems, mint);
     problems.check()?;
     // The same content under another subject is a different publish.
     package.content_hash = content_hash::with_subject(&request.subject, package.content_hash);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::{PackageId, QueueName, Revision, limits, permission};
-use wharf_machine::command::{ChangePackages, Op, ResolveDead};
-use wharf_machine::select::{Action, Condition, Selected};
-use wharf_machine::{Reject, Reply, version};
+use wharf_machine::command::{ChangePackages, Op};
+use wharf_machine::select::{Action, Selected};
+use wharf_machine::{Reject, Reply};
 
 use super::filter::Selection;
 use super::{pack, page_end, unpack};
@@ -165,30 +165,21 @@ impl Change<'_> {
             }
             .into());
         }
-        let op = match self.core.raft.has_version(version::SELECTION) {
-            true => Op::ChangePackages(ChangePackages {
-                queue: queue.to_string(),
-                seqs,
-                max_revision,
-                action: self.action.into(),
-                reason: self.reason.clone(),
-                deadline_ms: self.deadline_ms,
-                force: self.force,
-                any_state: self.takes_any_state(),
-                by_id: !self.selection.filter.ids.is_empty(),
-                stopped_groups,
-            }),
-            false => Op::ResolveDead(ResolveDead {
-                queue: queue.to_string(),
-                seqs,
-                max_revision,
-                purge: self.action == Action::Purge,
-            }),
-        };
+        let op = Op::ChangePackages(ChangePackages {
+            queue: queue.to_string(),
+            seqs,
+            max_revision,
+            action: self.action.into(),
+            reason: self.reason.clone(),
+            deadline_ms: self.deadline_ms,
+            force: self.force,
+            any_state: self.takes_any_state(),
+            by_id: !self.selection.filter.ids.is_empty(),
+            stopped_groups,
+        });
         let (reply, revision) = self.core.propose(Lane::Settle, op, self.call).await?;
         response.revision = revision.0;
         match reply {
-            Reply::Count(count) => response.count += count,
             Reply::Changed { count, skipped, stopped_groups } => {
                 (response.count, resume.stopped_groups) = (response.count + count, stopped_groups);
                 skipped.into_iter().for_each(|(id, reject)| skip(response, queue, &id, reject));
@@ -239,15 +230,6 @@ impl Rpc for v1::ChangePackagesRequest {
             _ => Resume::default(),
         };
         problems.check()?;
-        // `ResolveDead` can do these, so they also work during an upgrade.
-        let is_resolution =
-            action == Action::Retry || (action == Action::Purge && selection.filter.conditions == [Condition::Dead]);
-        core.require_version(match action {
-            _ if is_resolution => version::RESOLVE_DEAD,
-            Action::Wake => version::ROLLBACKS,
-            Action::CancelGracefully => version::FAMILY_ROLLBACKS,
-            _ => version::SELECTION,
-        })?;
         let (reason, validate_only) = (cut(self.reason.clone(), limits::MAX_IDENTIFIER_BYTES), self.validate_only);
         let change = Change { core, call, selection, action, reason, deadline_ms, force: self.force, validate_only };
         match change.run(resume, if validate_only { call.ends() } else { page_end(call) }).await? {

@@ -9,8 +9,8 @@ use wharf_machine::select::{Condition, Filter, Scan, Selected};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
+use crate::api::pattern::{PATTERN_BYTES, as_displayed, pattern};
 use crate::api::request::{Call, Core};
-use crate::api::services::failure::pattern::{PATTERN_BYTES, as_displayed, pattern};
 
 const AT: At = At::In("filter");
 /// A slice ends once it has searched this many bytes of errors.

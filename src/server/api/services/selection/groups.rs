@@ -14,8 +14,8 @@ use super::filter::Selection;
 use super::page_end;
 use crate::api::convert;
 use crate::api::errors::Refusal;
+use crate::api::pattern::pattern;
 use crate::api::request::{Call, Core, Placement, Rpc};
-use crate::api::services::failure::pattern::pattern;
 
 const EXAMPLES: usize = 5;
 const MAX_ORIGINS: usize = 100;
@@ -92,7 +92,6 @@ pub async fn find(
     by_origin: bool,
 ) -> Result<v1::GroupFailuresResponse, Refusal> {
     if filter.conditions.is_empty() {
-        // Clients send a group's filter back, and older ones refuse a condition that they do not know.
         filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32];
     }
     let (selection, revision, end) = (Selection::of(Some(filter.clone()))?, core.revision(), page_end(call));

@@ -14,9 +14,9 @@ use super::{pack, page_end, unpack};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
+use crate::api::pattern::summary;
 use crate::api::request::paging::{self, Tokens};
 use crate::api::request::{Call, Core, Placement, Rpc};
-use crate::api::services::failure::pattern::summary;
 use crate::api::services::job::identity;
 
 /// The payloads that a page reads from disk for its previews. A payload's checksum covers all of it.

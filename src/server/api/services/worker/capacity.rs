@@ -7,8 +7,8 @@ use prost::Message;
 use wharf_base::proto::internal::park::Item;
 use wharf_base::types::State;
 use wharf_base::types::permission::Action;
+use wharf_machine::Reply;
 use wharf_machine::command::{Completion, Lease, NewPackage, Op, Park, Publish};
-use wharf_machine::{Reply, version};
 
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Check, Core};
@@ -64,7 +64,7 @@ fn fit_growth(core: &Core, lease: &Lease, bytes: u64) -> Fit {
         .view(|machine| (machine.reserved_disk_bytes_of(&lease.queue, &lease.id), machine.reserved_disk_bytes()));
     if bytes <= own {
         in_reserve(core, lease, bytes, core.raft.admits_completion(bytes, 0, 0))
-    } else if reserved - own >= core.raft.disk_headroom() && core.raft.has_version(version::CEILINGS) {
+    } else if reserved - own >= core.raft.disk_headroom() {
         Fit::Park(Item { lease: Some(lease.clone()), disk_bytes: bytes })
     } else {
         core.raft.admits_growth(bytes).into()
@@ -81,7 +81,7 @@ pub fn fit_step(core: &Core, lease: &Lease, bytes: usize) -> Fit {
 
 /// What may use the whole reserve is only paced until that is used up, and then parked.
 fn in_reserve(core: &Core, lease: &Lease, bytes: u64, is_admitted: bool) -> Fit {
-    match !is_admitted && !core.raft.has_disk_reserve() && core.raft.has_version(version::CEILINGS) {
+    match !is_admitted && !core.raft.has_disk_reserve() {
         true => Fit::Park(Item { lease: Some(lease.clone()), disk_bytes: bytes }),
         false => is_admitted.into(),
     }

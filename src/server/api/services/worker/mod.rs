@@ -34,7 +34,6 @@ use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Command, Op, OpenSession};
 use wharf_machine::effect::{Delivery, Verdict, VerdictKind};
-use wharf_machine::version::QUEUE_KINDS;
 use wharf_machine::{Outcome, Reject, Reply};
 
 use self::presence::Presence;
@@ -217,12 +216,6 @@ async fn read_hello(inbound: &mut impl Requests, check: Check<'_>) -> Result<Gre
     match request.request {
         Some(WorkerRequest::Hello(mut hello)) => {
             hello.check(check)?;
-            if !hello.subscriptions.is_empty()
-                && !check.core.raft.has_version(QUEUE_KINDS)
-                && !check.core.reaches_version(QUEUE_KINDS, check.call).await
-            {
-                check.core.require_version(QUEUE_KINDS)?;
-            }
             let (max_silence, owner) = (presence::max_silence(&hello), check.call.grant().owner().to_owned());
             let application =
                 hello.application.take().map(|sent| Application::checked(check.core, *sent)).transpose()?;

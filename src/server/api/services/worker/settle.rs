@@ -13,8 +13,8 @@ use super::capacity::{self, Fit};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
+use crate::api::pattern;
 use crate::api::request::{Call, Check, Core, Rpc};
-use crate::api::services::failure::pattern;
 use crate::api::text::cut;
 use crate::raft::handle::{Lane, ProposeError};
 
@@ -54,9 +54,7 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     if !item.children.is_empty() {
         let each = item.children.into_iter().take(limits::MAX_PACKAGES_PER_SUBMIT).enumerate();
         children.extend(each.map(|(index, child)| {
-            convert::new_package(child, at.child(index), core.raft.machine_version(), problems, || {
-                child_id(&id, fence, index)
-            })
+            convert::new_package(child, at.child(index), problems, || child_id(&id, fence, index))
         }));
     }
     let (result, result_content_type, report) = (item.result, item.result_content_type, report(item.report, core));

@@ -56,8 +56,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// A peer's reported version is ignored once it is this old.
 const VERSION_STALE: Duration = Duration::from_millis(limits::PEER_CLOCK_STALE_MS);
-/// A member of release 0.1.0 is not caught up while a log flush has taken this long.
-const STALLED: Duration = Duration::from_secs(1);
 
 /// Larger than a jumbo frame.
 pub(crate) const LARGE_PROBE_BYTES: usize = 10_000;
@@ -212,10 +210,8 @@ impl Reconfig {
         let mut view = self.view();
         view.only(&incarnations(&answering));
         let verdict = view.safe_to_stop(node)?;
-        // Releases before 0.3.0 report neither their process nor whom they reach.
         let reaches = |from: NodeId, to: NodeId| {
-            let answer = answering.get(&from).filter(|answer| answer.health.is_some_and(|own| own.process.is_some()));
-            answer.is_none_or(|answer| answer.locations.iter().any(|location| location.node == to))
+            answering.get(&from).is_none_or(|answer| answer.locations.iter().any(|location| location.node == to))
         };
         if verdict.0 && node == view.own && !view.can_elect_successor(reaches) {
             return Ok((
@@ -305,8 +301,8 @@ impl Reconfig {
         }
     }
 
-    /// The machine version at which a new cluster begins: the highest that the members support, as far as they respond.
-    pub(crate) async fn first_version(&self) -> u32 {
+    /// The highest machine version that the members support, as far as they respond.
+    pub(crate) async fn supported_version(&self) -> u32 {
         let reported = self.answering().await.into_values().filter_map(|answer| answer.health);
         reported.map(|health| health.machine_version).fold(self.peers.machine_version(), u32::min)
     }
@@ -372,11 +368,11 @@ impl Reconfig {
             let peer = heard.get(node).filter(|peer| peer.member.incarnation == member.incarnation);
             let recent = peer.and_then(|peer| peer.heard).filter(|heard| heard.at.elapsed() < VERSION_STALE);
             let lag = matched(node).map(|at| last.saturating_sub(at));
-            let behind = match recent.and_then(|heard| heard.is_caught_up) {
-                _ if own => self.catch_up.check().is_none().then_some(0),
-                Some(is_caught_up) => lag.filter(|_| is_caught_up).map(|lag| lag.min(limits::CAUGHT_UP_ENTRIES)),
-                // Release 0.1.0 reports no verdict, so the number of entries decides.
-                None => lag.filter(|_| recent.is_some_and(|heard| heard.stalled < STALLED)),
+            let behind = match own {
+                true => self.catch_up.check().is_none().then_some(0),
+                false => lag
+                    .filter(|_| recent.is_some_and(|heard| heard.is_caught_up == Some(true)))
+                    .map(|lag| lag.min(limits::CAUGHT_UP_ENTRIES)),
             };
             let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);
             let is_unfit =

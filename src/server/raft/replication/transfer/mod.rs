@@ -2,7 +2,7 @@
 //!
 //! The leader first *offers* the list of its snapshot's payloads, and the member answers which of them it has. The leader then sends
 //! the state with only the others inline. The member journals payloads as they arrive, so the next offer after an interruption finds
-//! them. A member of an earlier release receives every payload.
+//! them.
 //!
 //! Invariants: a snapshot is installed only after its payloads are durable. A payload that the leader cannot read is taken from
 //! the member's own copy if it has one.

@@ -62,11 +62,6 @@ impl Receiver {
             return self.answer_offer(chunks, importer, frozen, head.last_log_id.map_or(0, |id| id.index)).await;
         }
         drop(frozen);
-        if head.mode() == Mode::Full {
-            // The sender does not say which payloads it has, so this assumes that they include the local ones.
-            let local = self.snapshots.payloads().disk_bytes().max(self.state.machine.read().stored_payload_bytes());
-            self.check_space(head.size_bytes.saturating_sub(local), 0).map_err(failed)?;
-        }
         tracing::info!(from, index = head.last_log_id.map(|id| id.index), "receiving a snapshot");
         self.install(chunks, importer, vote, meta, head.size_bytes).await
     }

@@ -39,10 +39,7 @@ pub struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    pub async fn send(self, is_incremental: bool) -> Result<pb::SnapshotResponse, Status> {
-        if !is_incremental {
-            return self.call(chunks(self.snapshot.clone(), self.files, self.blocking, self.head.clone())).await;
-        }
+    pub async fn send(self) -> Result<pb::SnapshotResponse, Status> {
         let shared = Arc::default();
         let held = self.call(self.offer(Arc::clone(&shared))).await?.held;
         let shared = std::mem::take(&mut *shared.lock()).into_iter().filter(|copy| is_set(&held, copy.position));
@@ -102,20 +99,6 @@ impl Sender<'_> {
             status = watchdog => Err(status),
         }
     }
-}
-
-/// A snapshot as chunks, `head` first, with every payload inline. A damaged payload is left out, and the receiver fetches it later.
-pub fn chunks(
-    snapshot: SnapshotFile,
-    payloads: &PayloadFiles,
-    blocking: Blocking,
-    head: pb::SnapshotHead,
-) -> impl Stream<Item = pb::SnapshotChunk> + Send + use<> {
-    let body: Box<dyn Read + Send> = match snapshot.payloads.payload_bytes() {
-        0 => Box::new(snapshot.body()),
-        _ => Box::new(Rewriter::new(snapshot.body(), Inline::new(payloads, |_, _| Ok(None)))),
-    };
-    data(head, body, blocking)
 }
 
 fn data(

@@ -21,7 +21,6 @@ pub use transfer::TransferError;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::Command;
-use wharf_machine::rows::Framed;
 use wharf_machine::{AttributeChange, Machine, Outcome, Publication, Reject, version};
 
 use crate::raft::apply::changes::Changes;
@@ -113,24 +112,9 @@ impl Handle {
         self.inner.proposer.send_for(team, lane, &command, responder);
     }
 
-    /// Whether every member supports groups, unique keys, batches and dependencies. Once true, it stays true.
-    pub fn knows_scheduling(&self) -> bool {
-        self.inner.state.version.load(Ordering::Relaxed) >= version::SCHEDULING
-    }
-
-    /// The machine version in force, without locking the machine.
-    pub(crate) fn machine_version(&self) -> u32 {
-        self.inner.state.version.load(Ordering::Relaxed)
-    }
-
-    /// Whether every member can apply commands in the row format. Once true, it stays true.
-    pub fn knows_rows(&self) -> bool {
-        self.inner.state.version.load(Ordering::Relaxed) >= version::ROWS
-    }
-
-    /// [`Self::send`] for a command that is already encoded as rows. See [`Self::knows_rows`].
-    pub fn send_rows(&self, lane: Lane, command: Framed, responder: Responder) {
-        self.inner.proposer.send_framed(lane, command, responder);
+    /// Whether the state is that of an old release, whose machine version the leader has yet to raise.
+    pub(crate) fn has_old_data(&self) -> bool {
+        version::OLD_DATA.contains(&self.inner.state.version.load(Ordering::Relaxed))
     }
 
     /// Waits until `lane` has capacity. Streams use this for backpressure.

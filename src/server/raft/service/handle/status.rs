@@ -21,6 +21,9 @@ impl Handle {
     pub(crate) fn why_not_ready(&self) -> Option<String> {
         let standing = self.inner.standing.borrow().clone();
         match (standing.leading, standing.leader) {
+            _ if self.has_old_data() => {
+                Some("the leader has not raised the machine version of the old data".to_owned())
+            }
             (Some(_), _) if self.inner.peers.health().stalled_ms < limits::DISK_STALL_MS => None,
             (None, _) if self.stands_apart() && self.waiting().is_some() => self.waiting(),
             (None, None) if !self.inner.peers.eligibility.state().is_stale() => {

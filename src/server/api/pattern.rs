@@ -49,6 +49,8 @@ static ERROR_WORDS: LazyLock<Regex> = LazyLock::new(|| {
     let words = "error|fatal|failed|cannot|could not|unable|denied|refused|invalid|not found|no such|timed out";
     Regex::new(&format!(r"(?i-u)\b(?:{words}|(?:http|returned) [45]\d\d)\b|^curl: ")).expect("a valid regex")
 });
+static HTTP_STATUS: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?-u) returned HTTP \d{3}$").expect("a valid regex"));
 static NO_ERROR: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?i-u)\b(?:0 failed|no error|(?:error|failed)"?[:=] ?(?:null|<?nil|none|false|0)\b|error"?[:=] ?"")"#)
         .expect("a valid regex")
@@ -72,6 +74,12 @@ fn summarize<'a>(error: &'a str, choose: fn(&[&'a str]) -> &'a str) -> Cow<'a, s
     }
     let lines = lines_of(error);
     let line = choose(&lines);
+    // `wharf work --url` puts the application's response below the status.
+    if let Some((first, body)) =
+        error.split_once('\n').filter(|(first, _)| *first == line && HTTP_STATUS.is_match(first))
+    {
+        return format!("{first}: {}", summarize(body, choose)).into();
+    }
     // A progress meter redraws its line.
     let mut summary = Cow::from(line.rsplit('\r').next().unwrap_or(line));
     let below = lines.iter().filter(|other| other.as_ptr() > line.as_ptr()).map(|other| other.trim());
@@ -495,6 +503,8 @@ mod tests {
     #[test]
     fn a_heading_is_followed_by_its_details() {
         for (error, expected) in [
+            ("app returned HTTP 500\n{\"error\":\"no stock\"}", "app returned HTTP 500: {\"error\":\"no stock\"}"),
+            ("app returned HTTP 500\n<html>\n<p>Timed out</p>\n</html>", "app returned HTTP 500: <p>Timed out<#>"),
             ("PrismaError: \nInvalid call:\n\nNot unique\n    at f (a:1)", "PrismaError: Invalid call: Not unique"),
             (&format!("{TRACEBACK}RpcError: ended with:\n\tUNAVAILABLE\n>"), "RpcError: ended with: UNAVAILABLE"),
             (
