@@ -4,7 +4,7 @@
 Usage: semver.py COMMIT...
 
 The only breaks allowed are new fields and variants of the types that CHANGELOG.md lists under "Breaking changes in
-Rust", above the heading that names the release's COMMIT.
+Rust", above the heading that names the release's COMMIT, and the removal of the aliases in that release's compat.rs files.
 """
 
 import json
@@ -95,16 +95,23 @@ def grown_types(commit: str) -> set[str]:
     return set(re.findall(r"`(?:\w+::)*([A-Z]\w*)`", re.sub(r"\([^)]*\)", "", text)))
 
 
+def aliases(commit: str) -> set[str]:
+    """Returns the names that a release's compat.rs files define. No document shows them."""
+    paths = run(["git", "ls-tree", "-r", "--name-only", commit, "src"], cwd=REPOSITORY).split()
+    text = "".join(run(["git", "show", f"{commit}:{path}"], cwd=REPOSITORY) for path in paths if "/compat.rs" in path)
+    return set(re.findall(r"\b(?:as|mod|const|type|fn) (\w+)", text))
+
+
 def compare(commit: str, old: Path, new: Path) -> list[str]:
     """Returns the breaks since a release that the changelog does not allow."""
-    grown = grown_types(commit)
+    grown, removed = grown_types(commit), aliases(commit)
     breaks = []
     for crate in SUPPORTED:
         listed = 0
         for lint, finding in findings(old / f"{crate}.json", new / f"{crate}.json"):
             if lint in GROWTH and (name := re.match(GROWTH[lint], finding)) and name[1] in grown:
                 listed += 1
-            else:
+            elif not (lint.endswith("_missing") and removed & set(re.findall(r"\w+", re.split(r",? (?:previously )?in file", finding)[0]))):
                 breaks.append(f"{crate}: {lint}: {finding}")
         print(f"{crate} since {commit}: {listed} new fields and variants of types that the changelog lists", flush=True)
     return breaks

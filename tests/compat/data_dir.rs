@@ -121,11 +121,26 @@ async fn assert_46a4d3fb_opens(mut node: Node, reads: &[Value]) {
     node.run("check").await;
 }
 
+/// Machine version 9 releases the one package of each half that was parked on a presumption.
+fn with_presumed_packages_released(mut read: Value) -> Value {
+    let args = read["args"].as_str().unwrap().to_owned();
+    let is_events = |name: &str| name.ends_with("-hub/events");
+    for item in read["output"].as_array_mut().into_iter().flatten() {
+        if args == "queue list" && is_events(item["name"].as_str().unwrap()) {
+            ["scheduled", "ready", "suspended"].into_iter().for_each(|count| item["stats"][count] = 1.into());
+        } else if args == "quota list" && item["parked"] == 2 {
+            item["parked"] = 1.into();
+        } else if args.starts_with("list ") && is_events(&args) && item["id"] == "presumed" {
+            (item["state"], item["suspended"]) = ("READY".into(), Value::Null);
+            item.as_object_mut().unwrap().remove("revision");
+        }
+    }
+    read
+}
+
 async fn assert_9ef1e450_opens(mut node: Node, reads: &[Value]) {
-    // Finalizing releases the presumed packages, which changes what is read.
-    node.holds_version = true;
-    let _process = assert_opens_with_tokens(&mut node, "9ef1e450", reads).await;
-    node.run("cluster finalize").await;
+    let reads: Vec<_> = reads.iter().cloned().map(with_presumed_packages_released).collect();
+    let _process = assert_opens_with_tokens(&mut node, "9ef1e450", &reads).await;
     for half in ["snapshot", "tail"] {
         assert_suspended_packages_resume(&node, half).await;
         flows::assert_work_continues(&node, half).await;
@@ -168,7 +183,8 @@ async fn old_data_is_refused_unchanged_without_the_flag() {
         assert!(status.is_some_and(|status| !status.success()), "{release}: {}", node.log());
         assert!(node.log().contains("0.5.0") && node.log().contains("--upgrade-old-data"), "{}", node.log());
         let after = node.files();
-        let changed: Vec<_> = before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)).collect();
+        let changed: Vec<_> =
+            before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)).collect();
         assert!(changed.is_empty(), "{release}: {changed:?}");
     }
 }

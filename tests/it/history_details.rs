@@ -52,7 +52,7 @@ async fn a_job_is_found_by_its_payload_and_shows_each_attempt() {
     let payload = sh("wharf history mail --id a --payload").await;
     assert_eq!(payload.ok(), "customer 4142");
     assert!(
-        payload.err.contains("wharf submit mail --kind welcome --group g --label 'team=x' --file FILE"),
+        payload.err.contains("wharf submit mail --kind welcome --priority 4 --group g --label 'team=x' --file FILE"),
         "{}",
         payload.err
     );

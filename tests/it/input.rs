@@ -57,7 +57,7 @@ async fn lines_are_normalized_and_keep_their_numbers() {
     assert_eq!(sh.run("wharf get q b-1 --payload | wc -c").await.ok(), "\u{feff}first\r".len().to_string());
 
     sh.write("wide", "\u{feff}one\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    sh.rejects("wharf submit q --lines < wide", 2, &["line 1", "save it as UTF-8"]).await;
+    sh.rejects("wharf submit q --lines < wide", 1, &["line 1", "save it as UTF-8"]).await;
     assert_eq!(sh.run("wharf queue show q -o json").await.json()["stats"]["ready"], 5);
 }
 

@@ -328,8 +328,7 @@ async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
     for message in [
         "once: given up: exit 3",
         "few: given up: exit 1",
-        "absent | cannot run no-such-program",
-        "absent: given up: exit 127",
+        "absent: given up: cannot run no-such-program: No such file",
         "nowhere: given up: queue `nobody` does not exist",
     ] {
         supervisor.wait_for_log(message).await;
@@ -337,7 +336,7 @@ async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
     // `wharf worker list` shows the same states until the supervisor exits.
     let listed = || async {
         let list = wharf(addrs, &["worker", "list"]).await;
-        let states = ["given up: exit 3", "given up: exit 1 ", "given up: exit 127", "running"];
+        let states = ["given up: exit 3", "given up: exit 1 ", "given up: cannot run", "running"];
         states.iter().all(|state| list.ok().contains(state)).then_some(())
     };
     wait::until("the component states", SOON, listed).await.unwrap_or_else(|error| panic!("{error}"));

@@ -47,8 +47,6 @@ pub enum Command {
     Watch(watch::WatchPackages),
     Work(work::Work),
     #[command(hide = true)]
-    Become(work::Become),
-    #[command(hide = true)]
     Watchdog,
     Queue(queue::QueueCommand),
     Schedule(schedule::ScheduleCommand),
@@ -167,7 +165,6 @@ pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalB
         Command::Logs(command) => boxed!(command.run(target).await),
         Command::Watch(command) => boxed!(command.run(&client()?).await),
         Command::Work(command) => boxed!(command.run(&client()?).await),
-        Command::Become(command) => command.run(),
         Command::Watchdog => boxed!(work::watchdog::run().await),
         Command::Queue(command) => boxed!(command.run(&client()?).await),
         Command::Schedule(command) => boxed!(command.run(&client()?).await),

@@ -161,9 +161,6 @@ fn execute(mut cli: Cli, explicit: Explicit) -> anyhow::Result<Exit> {
     if let Some(parent) = cli.die_with {
         local::die_with(parent)?;
     }
-    if let Command::Become(command) = cli.command {
-        command.run();
-    }
     let runtime = match cli.command {
         Command::Serve(_) | Command::Bench(_) => runtime::for_load()?,
         _ => runtime::multi_threaded()?,

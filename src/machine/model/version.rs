@@ -26,10 +26,6 @@ pub const ROWS: u32 = 4;
 pub const BOUNDED: u32 = 5;
 /// From this version on there are principals, sessions have owners, and webhooks have headers and signatures.
 pub const ACCESS: u32 = 5;
-/// From this version on there are the commands `Restore` and `NoteBackup`.
-pub const BACKUP: u32 = 5;
-/// From this version on there is the command `ResolveDead`.
-pub const RESOLVE_DEAD: u32 = 5;
 /// From this version on there are schedules, groups, rate limits, unique keys, batches, dependencies and attribute
 /// TTLs.
 pub const SCHEDULING: u32 = 5;
@@ -80,8 +76,6 @@ pub const GROUP_REVIEW: u32 = 6;
 /// From this version on, alerts fire while the memory budget is full.
 pub const ALERT_RESERVE: u32 = 6;
 
-/// From this version on there is the command `SetMemberSettings`.
-pub const MEMBER_SETTINGS: u32 = 7;
 /// From this version on, accepted work continues up to a ceiling, where it is parked. Quotas have submit rates.
 pub const CEILINGS: u32 = 7;
 /// From this version on, the dependents of a dead job are kept and return with it, and there are `RetryJob` and `Replace`.

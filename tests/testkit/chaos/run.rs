@@ -9,8 +9,8 @@ use bytesize::ByteSize;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use wharf_base::env::Env;
-use wharf_cli::local;
 use wharf_cli::authority::Authority;
+use wharf_cli::local;
 use wharf_client::{Client, NewToken, QueueSettings, Security};
 use wharf_server::config::Config;
 

@@ -14,8 +14,6 @@ pub mod watchdog;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::ffi::OsString;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -23,7 +21,6 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use parking_lot::Mutex;
-use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 use wharf_client::Client;
@@ -376,29 +373,6 @@ struct Stop {
     draining: CancellationToken,
     /// The shell's error, if the command does not exist or is not executable.
     cannot_run: OnceLock<String>,
-}
-
-/// Execute another program in place of this process. With --die-with, that program exits with its parent.
-#[derive(Args, Debug)]
-pub struct Become {
-    #[arg(value_name = "WORDS", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-    argv: Vec<OsString>,
-}
-
-impl Become {
-    pub fn run(self) -> ! {
-        let error = std::process::Command::new(&self.argv[0]).args(&self.argv[1..]).exec();
-        output::note(format_args!("cannot run {}: {error}", self.argv[0].display()));
-        let [not_run, not_found] = NOT_RUN;
-        std::process::exit(if error.kind() == std::io::ErrorKind::NotFound { not_found } else { not_run });
-    }
-}
-
-/// A command that is killed when this process exits, for any reason.
-fn bound(argv: &[OsString]) -> Command {
-    let mut command = Command::new(watchdog::own_path());
-    command.arg0("wharf").args(["become", "--die-with", &std::process::id().to_string(), "--"]).args(argv);
-    command
 }
 
 fn abandoned(summary: &Summary, handler: &Handler) -> String {

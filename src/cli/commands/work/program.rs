@@ -16,7 +16,7 @@ use super::children::{self, Children};
 use super::log_sink::{LogSink, Stream};
 use super::reports::Reports;
 use super::service::status_text;
-use super::{NOT_RUN, RESULT_TOO_LARGE, Stop, bound, endpoint, environment, watchdog};
+use super::{NOT_RUN, RESULT_TOO_LARGE, Stop, endpoint, environment, watchdog};
 use crate::input::security;
 use crate::output;
 
@@ -113,8 +113,8 @@ impl Program {
         reports: &Reports,
         inputs: Option<&std::path::Path>,
     ) -> std::io::Result<Child> {
-        let argv = ["sh", "-c", &self.command].map(Into::into);
-        let mut command = bound(&argv);
+        let mut command = tokio::process::Command::new("sh");
+        watchdog::bind(command.args(["-c", &self.command]));
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }

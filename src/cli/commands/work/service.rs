@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use wharf_base::types::limits;
 
-use super::bound;
 use super::log_sink::{LogSink, Stream};
 use super::program::Group;
+use super::watchdog;
 
 /// How to start the program.
 pub struct Launch {
@@ -22,8 +22,6 @@ pub struct Launch {
     pub dir: PathBuf,
     pub env: Vec<(String, String)>,
     pub log_sink: LogSink,
-    /// Whether the program is killed when this process exits, for any reason.
-    pub bound: bool,
     /// How long it may take to exit after SIGTERM.
     pub grace: Duration,
 }
@@ -83,10 +81,8 @@ impl Launch {
         if self.argv[0].contains('/') {
             argv[0] = self.dir.join(&self.argv[0]).into();
         }
-        let mut command = if self.bound { bound(&argv) } else { Command::new(&argv[0]) };
-        if !self.bound {
-            command.args(&argv[1..]);
-        }
+        let mut command = Command::new(&argv[0]);
+        watchdog::bind(command.args(&argv[1..]));
         let [output, error] = [self.log_sink.direct()?, self.log_sink.direct()?];
         command
             .current_dir(&self.dir)
@@ -127,7 +123,6 @@ mod tests {
             dir: dir.to_owned(),
             env: vec![("KEY".into(), "value".into())],
             log_sink: LogSink::File(Arc::new(file)),
-            bound: false,
             grace,
         }
     }

@@ -155,7 +155,7 @@ impl Supervisor {
                 worker(consumer, Handler::Endpoint(Arc::new(endpoint)))
             }
             Runs::Command(service) => {
-                let launch = Launch { argv: service.argv.clone(), dir, env, log_sink: log_sink()?, bound: true, grace };
+                let launch = Launch { argv: service.argv.clone(), dir, env, log_sink: log_sink()?, grace };
                 Ready::Launch(launch, service.clone())
             }
         };
@@ -242,7 +242,7 @@ impl Instance {
                     return self.end(false, what, &restarts);
                 }
                 Err(error) => {
-                    return self.end(false, format!("given up: cannot start the program: {error}"), &restarts);
+                    return self.end(false, format!("given up: cannot run {}: {error}", launch.argv[0]), &restarts);
                 }
             };
             let what = status_text(status);

@@ -32,6 +32,26 @@ fn this_binary() -> Command {
     command
 }
 
+/// Has the kernel kill the program when this process exits, for any reason. Other systems have only the watchdog.
+///
+/// The signal is sent when the thread that started the program exits, so do not start it on the blocking pool.
+pub fn bind(command: &mut tokio::process::Command) {
+    #[cfg(target_os = "linux")]
+    if !is_portable() {
+        use rustix::process::{getpid, getppid, set_parent_process_death_signal};
+        let parent = getpid();
+        let in_child = move || {
+            set_parent_process_death_signal(Some(Signal::KILL))?;
+            // The parent can have exited before that call.
+            if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+        };
+        #[expect(unsafe_code, reason = "it only makes system calls, which is safe between fork and exec")]
+        unsafe {
+            command.pre_exec(in_child)
+        };
+    }
+}
+
 pub fn start_watchdog() -> io::Result<()> {
     let mut command = this_binary();
     command.arg("watchdog").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());

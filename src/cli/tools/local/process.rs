@@ -161,7 +161,7 @@ impl Usage {
     }
 }
 
-/// Kills this process when its parent exits. The portable fallback does not survive `exec`.
+/// Kills this process when its parent exits.
 #[expect(clippy::disallowed_methods, reason = "there is no portable notification of a parent's exit")]
 pub fn die_with(parent: i32) -> anyhow::Result<()> {
     let is_alive = move || getppid().is_some_and(|pid| pid.as_raw_nonzero().get() == parent);

@@ -50,7 +50,7 @@ fn of_job(job: &v1::Package, recorded: Option<&Options>, common: v1::NewPackage)
         ),
         (!options.batch.is_empty(), format!("The copy does not join the batch `{}`.", options.batch)),
         (options.has_inputs, "The copy does not get the results of the job's dependencies.".to_owned()),
-        (options.is_delayed, "The copy is not delayed.".to_owned()),
+        (options.is_delayed, "The copy has no delay and no debounce.".to_owned()),
         (!added.is_empty(), format!("The copy lacks the labels that the server added: {}.", added.join(", "))),
     ];
     let package = v1::NewPackage {
