@@ -2,9 +2,12 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { text as readText } from "node:stream/consumers";
 import { after, afterEach, before, test } from "node:test";
 import { launchChromium } from "./support/chromium.mjs";
-import { TestCluster, base64 } from "./support/cluster.mjs";
+import { TestCluster, base64, until } from "./support/cluster.mjs";
 import { Tab } from "./support/console.mjs";
 
 const MARKUP = '<img src=x onerror="alert()"> `a`';
@@ -77,19 +80,101 @@ test("the members of a batch follow its counts, except while some are checked", 
   await tab.column("Packages", "Id", ["c", "b", "a"]);
 });
 
-test("deleting a batch that has finished meanwhile asks again, and names its callback", async () => {
-  const name = "empty";
-  await cluster.change("BatchService/OpenBatch", { name, callback: { queue: "digests" } });
-  await tab.go("/batches/empty");
-  await tab.button("Delete empty").click();
-  await tab.see("its callback will never be created", tab.dialog);
-  await cluster.change("BatchService/SealBatch", { name });
-  await tab.button("Delete", tab.dialog).click();
-  const { batch } = await cluster.call("BatchService/GetBatch", { name });
-  await tab.see(`Its callback ${batch.callbackId} has already been created`, tab.dialog);
-  await page.getByText("will never be created").waitFor({ state: "detached" });
-  await tab.confirm("Delete");
-  await assert.rejects(cluster.call("BatchService/GetBatch", { name }), /BATCH_NOT_FOUND/);
+test("deleting a batch reports whether its callback exists, also if it has finished meanwhile", async () => {
+  for (const name of ["open", "finished"]) {
+    await cluster.change("BatchService/OpenBatch", { name, callback: { queue: "digests" } });
+    await tab.go(`/batches/${name}`);
+    await tab.button(`Delete ${name}`).click();
+    await tab.see("Unless it finishes first, its callback will never be created", tab.dialog);
+    if (name === "finished") await cluster.change("BatchService/SealBatch", { name });
+    const { callbackId } = (await cluster.call("BatchService/GetBatch", { name })).batch;
+    assert.equal(Boolean(callbackId), name === "finished");
+    await tab.confirm("Delete");
+    await tab.see(
+      `Deleted the batch. Its callback ${callbackId ? `${callbackId} was already` : "will never be"} created`,
+    );
+    await assert.rejects(cluster.call("BatchService/GetBatch", { name }), /BATCH_NOT_FOUND/);
+  }
+});
+
+test("a trigger that submits nothing says so", async () => {
+  await cluster.createQueue("single");
+  await cluster.submit("single", [{ id: "holder", uniqueKey: "k" }]);
+  const schedule = { name: "unique", cron: FAR_CRON, package: { queue: "single", uniqueKey: "k" } };
+  await cluster.change("ScheduleService/CreateSchedule", { schedule });
+  await tab.go("/schedules/unique");
+  await tab.button("Trigger unique").click();
+  await tab.reject("Trigger", "Nothing was submitted: package holder already holds the unique key");
+  await tab.button("Back").click();
+});
+
+test("the last package of a schedule is found after its queue has changed", async () => {
+  await createSchedule("moved", "single");
+  const { id } = await cluster.change("ScheduleService/TriggerSchedule", { name: "moved" });
+  await tab.go("/schedules/moved");
+  await tab.button("Edit moved").click();
+  await tab.fill({ Queue: "digests" });
+  await tab.confirm("Save");
+  await tab.link("digests", tab.card("Definition")).waitFor();
+  const target = await tab.link(id, tab.card("Runs")).getAttribute("href");
+  assert.equal(target, `#/queues/single/packages/${encodeURIComponent(id)}`);
+  await tab.go("/schedules?q=moved");
+  await tab.row("Schedules", "moved").locator(`a[href="${target}"]`).click();
+  await tab.see("Waiting for a worker");
+});
+
+test("an error that follows progress lines is shown as in `wharf history`", async () => {
+  const error = "error: disk full";
+  await cluster.createQueue("exports");
+  await cluster.submit("exports", ["job"]);
+  await cluster.fail("exports", [`exporting 10%\nexporting 50%\n${error}`]);
+  await until(async () => (await cluster.nodes.run("history", "exports")).includes(error));
+  await tab.go("/history/exports");
+  await tab.column("History", "Last error", [error]);
+  await tab.go("/packages?queue=exports&state=dead");
+  await tab.column("Packages", "Last error", [error]);
+  await tab.go("/queues/exports/packages/job");
+  assert.equal(await tab.card("Timeline").locator("summary").textContent(), error);
+});
+
+test("three errors of an HTTP application are three groups of failures", async (t) => {
+  const errors = ["database is locked", "no such customer", "template is missing"];
+  const application = createServer(async (request, response) => response.writeHead(500).end(await readText(request)));
+  await once(application.listen(0, "127.0.0.1"), "listening");
+  t.after(() => application.close());
+  await cluster.createQueue("hooks", { maxAttempts: 1 });
+  await cluster.submit(
+    "hooks",
+    errors.map((error) => ({ payload: base64(error) })),
+  );
+  const url = `http://127.0.0.1:${application.address().port}/`;
+  const worker = cluster.launch("work", "hooks", "--url", url);
+  t.after(() => worker.kill("SIGKILL"));
+  await until(async () => (await cluster.queue("hooks")).stats.dead === "3");
+  await tab.go("/failures?queue=hooks");
+  for (const error of errors) await tab.row("Failures", error).waitFor();
+  assert.equal(await tab.row("Failures", "500").count(), 3);
+});
+
+test("draining a killed worker says that it is gone", async () => {
+  await cluster.createQueue("abandoned");
+  await cluster.submit("abandoned", ["job"]);
+  const application = createServer();
+  await once(application.listen(0, "127.0.0.1"), "listening");
+  const url = `http://127.0.0.1:${application.address().port}/`;
+  const worker = cluster.launch("work", "abandoned", "--url", url, "--name", "victim");
+  await once(application, "request");
+  await tab.go("/workers?queue=abandoned");
+  await tab.button("Drain victim").click();
+  worker.kill("SIGKILL");
+  application.close();
+  await until(
+    async () =>
+      (await cluster.call("QueueService/ListWorkers", { queue: "abandoned" })).workers[0].status === "DETACHED",
+  );
+  await tab.confirm("Drain");
+  await tab.see("victim is gone");
+  assert.equal(await page.getByText("Draining").count(), 0);
 });
 
 test("the page of a job that is gone says what its queue keeps and records", async () => {
@@ -173,7 +258,7 @@ test("every tab and section is visible without scrolling sideways", async () => 
   await tab.assertPresentable();
 });
 
-test("a schedule shows its owner, whose revocation suspends it, a route and an alert", async () => {
+test("a schedule keeps and shows its owner, whose revocation suspends it, a route and an alert", async () => {
   const admin = (cluster.token = randomUUID());
   await cluster.change("AuthService/EnableAuth", { token: admin });
   for (const queue of ["a/jobs", "a/alerts"]) await cluster.createQueue(queue);
@@ -189,9 +274,11 @@ test("a schedule shows its owner, whose revocation suspends it, a route and an a
   await Promise.all([page.waitForEvent("load"), tab.button("Sign in").click()]);
   await tab.go("/schedules/a%2Freport");
   await tab.see("Ownerteam-a", tab.card("Definition"));
+  const owner = async () => (await cluster.call("ScheduleService/GetSchedule", { name: "a/report" })).schedule.owner;
   await tab.button("Edit a/report").click();
-  await tab.see("Saving makes you the owner of this schedule, instead of team-a", tab.dialog);
-  await tab.button("Back").click();
+  await tab.fill({ Kind: "weekly" });
+  await tab.confirm("Save");
+  assert.equal(await owner(), "team-a");
 
   await cluster.change("AuthService/RevokeToken", { name: "team-a" });
   await page.reload();
@@ -206,4 +293,22 @@ test("a schedule shows its owner, whose revocation suspends it, a route and an a
   await seeBadNode("button", /^route a\/route.*Suspended: /);
   await page.getByRole("button", { name: /^route a\/route/ }).click();
   await tab.see("wharf token adopt team-a", tab.dialog);
+});
+
+test("saving a schedule asks before it replaces an owner that lacks a permission for the result", async () => {
+  const admin = cluster.token;
+  await cluster.createQueue("b/jobs");
+  cluster.token = (
+    await cluster.change("AuthService/CreateToken", { name: "team-b", allow: ["manage,submit:b/*"] })
+  ).token;
+  await createSchedule("b/report", "b/jobs");
+  cluster.token = admin;
+  await tab.go("/schedules/b%2Freport");
+  await tab.button("Edit b/report").click();
+  await tab.fill({ Queue: "digests" });
+  await tab.reject("Save", /team-b lacks a permission.*choose yourself as Owner/);
+  await tab.assertPresentable();
+  await tab.dialog.getByLabel("Owner").selectOption({ label: "You (admin)" });
+  await tab.confirm("Save");
+  for (const text of ["Owneradmin", "Queuedigests"]) await tab.see(text, tab.card("Definition"));
 });

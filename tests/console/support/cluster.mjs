@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { Cluster, until } from "../../../sdk/typescript/test/support/cluster.mjs";
+import { Cluster, launch, until } from "../../../sdk/typescript/test/support/cluster.mjs";
 
 export { until };
 
@@ -110,6 +110,12 @@ export class TestCluster {
       const leader = Number((await this.call("ClusterService/GetStatus")).leader);
       return this.urls.has(leader) && leader;
     });
+  }
+
+  /** Starts a `wharf` command, such as a worker, and returns its process. */
+  launch(...args) {
+    const options = { cwd: this.nodes.directory, env: { WHARF_ADDR: this.nodes.addr }, stdio: "ignore" };
+    return launch(process.env.WHARF_BIN, args, options);
   }
 
   kill(node) {

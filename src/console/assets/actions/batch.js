@@ -46,26 +46,32 @@ function seal(name) {
  * @param {() => void} [onDeleted]
  */
 function remove(batch, onDeleted) {
-  const { name, callbackId } = batch;
-  const effect = isActive(batch) ? " is deleted, and its callback will never be created." : " is deleted.";
-  const callback = callbackId && [" Its callback ", h("code", null, callbackId), " has already been created."];
+  const { name } = batch;
+  const callback = isActive(batch)
+    ? "Unless it finishes first, its callback will never be created."
+    : callbackFate(batch);
   openDialog("Delete batch", {
     body: h(
       "p",
       null,
       h("code", null, name),
-      effect,
+      " is deleted. ",
       callback,
       " Its packages are not affected. This cannot be undone.",
     ),
     confirm: "Delete",
     isDestructive: true,
     async action() {
-      const { batch: current } = await call("BatchService/GetBatch", { name });
-      if (isActive(current) !== isActive(batch)) return remove(current, onDeleted);
-      await showChange(await call("BatchService/DeleteBatch", { name }));
-      toast("Deleted the batch.");
+      const response = await call("BatchService/DeleteBatch", { name });
+      await showChange(response);
+      toast(["Deleted the batch. ", callbackFate(response.batch)]);
       onDeleted?.();
     },
   });
 }
+
+/** @param {Batch} batch */
+const callbackFate = ({ callbackId }) =>
+  callbackId
+    ? ["Its callback ", h("code", null, callbackId), " was already created."]
+    : "Its callback will never be created.";

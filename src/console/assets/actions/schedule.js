@@ -7,10 +7,9 @@ import { auth, can, showChange } from "../core/session.js";
 import { durationText } from "../core/settings.js";
 import { parseDuration } from "../core/values.js";
 import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
-import { loadOwners } from "../ui/owners.js";
 import { packageForm } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
-import { button, notice } from "../ui/widgets.js";
+import { button } from "../ui/widgets.js";
 
 /** @import { Schedule } from "../core/types.js" */
 
@@ -34,7 +33,7 @@ export function scheduleButtons(schedule, onDeleted) {
   ];
   // Saving replaces the whole definition, so it would erase a payload that was withheld.
   if (can("read-payload", schedule.package.queue) && !schedule.redacted)
-    actions.unshift(["Edit", () => openDialog("Edit schedule", editForm(schedule))]);
+    actions.unshift(["Edit", () => openDialog("Edit schedule", form(schedule))]);
   return can("manage", name) && actions.map(([label, run]) => button(label, run, { "aria-label": `${label} ${name}` }));
 }
 
@@ -66,7 +65,10 @@ function trigger({ name, package: { queue } }) {
     body: h("p", null, h("code", null, name), " submits its package to ", h("code", null, queue), condition),
     confirm: "Trigger",
     async action() {
-      await showChange(await call("ScheduleService/TriggerSchedule", { name }));
+      const response = await call("ScheduleService/TriggerSchedule", { name });
+      await showChange(response);
+      if (response.duplicate)
+        throw new Error(`Nothing was submitted: package \`${response.id}\` already holds the unique key.`);
       toast(`Triggered ${name}.`);
     },
   });
@@ -92,26 +94,32 @@ function remove({ name, revision }, onDeleted) {
 
 export const createSchedule = () => openDialog("Create schedule", form());
 
-/** @param {Schedule} schedule */
-async function editForm(schedule) {
-  const find = await loadOwners({ queue: schedule.package.queue });
-  return form(schedule, find("SCHEDULE", schedule.name)?.owner);
+/** @type {(schedule: Schedule) => import("../core/dom.js").Child} Offers to take over a schedule of someone else. */
+const ownerField = ({ owner }) =>
+  auth.data?.enabled &&
+  owner !== auth.data.principal &&
+  field("Owner", "select", { name: "owner" }, [
+    h("option", { value: "keep" }, owner || "None"),
+    h("option", { value: "take" }, `You (${auth.data.principal})`),
+  ]);
+
+/** @type {(error: unknown) => never} Turns the server's refusal to keep the owner into a question. */
+function askForOwner(error) {
+  const refusal = error instanceof ApiError && error.fields.find(({ field }) => field === "keep_owner");
+  if (!refusal) throw error;
+  throw new Error(
+    `Keeping the owner ${refusal.description}. To save it, choose yourself as Owner. ` +
+      "Unless you are an administrator, it is then suspended if your token is revoked.",
+  );
 }
 
-/** @type {(before?: Schedule, owner?: string) => import("../ui/dialog.js").Content} */
-function form(before, owner) {
+/** @type {(before?: Schedule) => import("../ui/dialog.js").Content} */
+function form(before) {
   const item = packageForm(before?.package);
   const overlaps = [h("option", { value: "SKIP" }, "Skip this run"), h("option", { value: "ALLOW" }, "Run anyway")];
   return {
     isWide: true,
     body: [
-      owner &&
-        owner !== auth.data?.principal &&
-        notice(
-          "warn",
-          ["Saving makes you the owner of this schedule, instead of ", h("code", null, owner)],
-          "Unless you are an administrator, it is then suspended if your token is revoked.",
-        ),
       fieldset(
         "Schedule",
         h(
@@ -131,6 +139,7 @@ function form(before, owner) {
             value: before?.every && durationText(before.every),
             placeholder: "such as 15m",
           }),
+          before && ownerField(before),
         ),
       ),
       fieldset("Package", item.view),
@@ -148,9 +157,9 @@ function form(before, owner) {
         overlap: entered("overlap"),
         package: { ...item.read(entered), queue },
       };
-      if (before && (await call("ScheduleService/GetSchedule", { name })).schedule.revision !== before.revision)
-        throw new ApiError(409, "REVISION_MISMATCH", "The schedule has changed.");
-      const response = await call("ScheduleService/CreateSchedule", { schedule, replace: Boolean(before) });
+      const keepOwner = before?.owner !== auth.data?.principal && entered("owner") !== "take";
+      const edit = before && { replace: true, ifRevision: before.revision, keepOwner };
+      const response = await call("ScheduleService/CreateSchedule", { schedule, ...edit }).catch(askForOwner);
       saved = { revision: response.schedule.revision, warnings: response.warnings };
       await showChange(response);
       toast(before ? "Saved the schedule." : "Created the schedule.");

@@ -19,8 +19,14 @@ export function drainButton({ worker, session, status, queues, otherQueues }) {
       confirm: "Drain",
       isDestructive: true,
       async action() {
-        await showChange(await call("QueueService/DrainWorker", { session }));
-        toast(`Draining ${name}.`);
+        const response = await call("QueueService/DrainWorker", { session });
+        await showChange(response);
+        const isGone = response.worker.status === "DETACHED";
+        toast(
+          isGone
+            ? `${name} is gone. Its packages return to their queues when its session closes.`
+            : `Draining ${name}.`,
+        );
       },
     });
   return button("Drain", confirm, { "aria-label": `Drain ${name}` });

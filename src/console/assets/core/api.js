@@ -12,11 +12,13 @@ export class ApiError extends Error {
    * @param {number} status HTTP status, or 0 if the node did not answer.
    * @param {string} reason
    * @param {string} message
+   * @param {{ field: string, description: string }[]} [fields] The invalid fields of the request.
    */
-  constructor(status, reason, message) {
+  constructor(status, reason, message, fields = []) {
     super(message);
     this.status = status;
     this.reason = reason;
+    this.fields = fields;
   }
 
   /** Whether the request may have been applied, in whole or in part. */
@@ -86,7 +88,7 @@ export async function call(method, request, { signal, timeout = TIMEOUT_SECONDS,
     response.status === 501
       ? "The leader runs an older release without this feature. Finish the upgrade first."
       : `HTTP ${response.status}`;
-  const error = new ApiError(response.status, body?.reason ?? "", body?.message || fallback);
+  const error = new ApiError(response.status, body?.reason ?? "", body?.message || fallback, body?.fields);
   if (error.status === 401 && token === storedToken()) rejected = { token, error };
   throw error;
 }

@@ -12,7 +12,7 @@
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
  *   revision: string, unservedKinds: string[], drift?: Drift[] }} Queue
  * @typedef {{ setting: string, actual: string, declared: Record<string, string> }} Drift
- * @typedef {{ cause: string, message: string, code: string, time?: string, worker: string }} Failure
+ * @typedef {{ cause: string, message: string, summary: string, code: string, time?: string, worker: string }} Failure
  * @typedef {{ queue: string, id: string, kind: string, payload: string, contentType: string,
  *   labels: Record<string, string>, priority: number, notBefore?: string, expireTime?: string, maxAttempts: number,
  *   replyTo: string, forwardTo: string, state: string, attempts: number, fence: string, worker: string,
@@ -32,7 +32,9 @@
  * @typedef {{ package: Package, preview?: string, payloadBytes?: string, condition?: string, originQueue?: string,
  *   error?: string, original?: Identity }} FoundPackage
  * @typedef {{ queue: string, id: string, createTime?: string }} Identity
- * @typedef {{ package: Package, original?: Identity, retriable: boolean, stranded: boolean }} Job
+ * @typedef {{ package: NewPackage, differences: string[] }} Resubmission
+ * @typedef {{ package: Package, original?: Identity, retriable: boolean, stranded: boolean,
+ *   resubmission?: Resubmission }} Job
  * @typedef {{ queue: string, id: string, error: { message: string } }} Skipped
  * @typedef {{ queue: string, id: string, completed: boolean, result: string, resultContentType: string,
  *   resultOmitted: boolean }} Input
@@ -42,7 +44,7 @@
  * @typedef {{ name: string, cron?: string, every?: string, timeZone: string, package: NewPackage, overlap: string,
  *   paused: boolean, nextTimes: string[], lastId: string, lastTime?: string, fired: string, skipped: string,
  *   missed: string, failed: string, lastError: string, revision: string, redacted: boolean,
- *   unrunnable?: string }} Schedule
+ *   unrunnable?: string, lastQueue: string, owner: string, suspended: boolean }} Schedule
  * @typedef {{ name: string, status: string, callbackQueue: string, callbackId: string, total: string, pending: string,
  *   completed: string, dead: string, cancelled: string, expired: string, createTime?: string, finishTime?: string,
  *   expireAfterIdle?: string, awaitedDead: string }} Batch
@@ -52,10 +54,11 @@
  *   paused: boolean, resumeTime?: string, throttled: boolean }} Group
  * @typedef {{ fence: string, worker: string, beginTime?: string, endTime?: string, state: string, cause: string,
  *   charged: boolean, failure?: Failure, runDuration?: string, number: number }} Attempt
- * @typedef {{ package: Package, attempts: Attempt[] }} HistoryEntry
+ * @typedef {{ package: Package, attempts: Attempt[], resubmission?: Resubmission }} HistoryEntry
  * @typedef {{ fromRevision: string, toRevision: string, time: string }} Gap
  * @typedef {{ attempt: Attempt, log?: string, droppedLogBytes?: string, logOmission?: string }} Run
- * @typedef {{ package: Package, payloadOmission: string, runs: Run[], gaps: Gap[], hasEarlierRuns: boolean }} JobHistory
+ * @typedef {{ package: Package, payloadOmission: string, runs: Run[], gaps: Gap[], hasEarlierRuns: boolean,
+ *   resubmission?: Resubmission }} JobHistory
  * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
  *   labels: Record<string, string>, maxInFlight: number, concurrency: number, leased: number, leasedBytes: string,
  *   openTime?: string, otherQueues: boolean }} Worker
@@ -78,7 +81,8 @@
  *   submitRefused?: Trigger, nodeAlarm?: Trigger, queue: string, webhook: string, raised: boolean, fired: string,
  *   lastFireTime?: string }} Alert
  * @typedef {{ pattern: string, maxPackages?: string, maxBytes?: string, maxQueues?: string,
- *   usage: { packages: string, bytes: string, queues: string, exhausted: string } }} Quota
+ *   usage: { packages: string, bytes: string, queues: string, exhausted: string, problem: string,
+ *   remedy: string } }} Quota
  * @typedef {{ pattern: string, ceilingBytes?: string, memoryCeilingBytes: string, parked: string,
  *   submitRate?: RateLimit }} QuotaPolicy
  * @typedef {{ name: string, required: boolean, missed: string }} RoutePolicy
@@ -93,7 +97,7 @@
  *   "AccessService/ListReferences": { references: Reference[], nextPageToken: string },
  *   "AlertService/ListAlerts": { alerts: Alert[], nextPageToken: string },
  *   "AuthService/GetAuth": Auth,
- *   "BatchService/DeleteBatch": Changed,
+ *   "BatchService/DeleteBatch": Changed & { batch: Batch },
  *   "BatchService/GetBatch": { batch: Batch },
  *   "BatchService/ListBatches": { batches: Batch[], nextPageToken: string },
  *   "BatchService/SealBatch": Changed,
@@ -118,12 +122,12 @@
  *   "PackageService/CancelPackage": Changed & { package: Package },
  *   "PackageService/ExplainPackage": { state: string, reasons: { code: string, why: string, remedy: string }[] },
  *   "PackageService/GetPackage": { package: Package },
- *   "PackageService/ListHistory": { entries: HistoryEntry[], nextPageToken: string },
+ *   "PackageService/ListHistory": { entries: HistoryEntry[], nextPageToken: string, gaps: Gap[] },
  *   "PackageService/RetryPackage": Changed,
  *   "PackageService/Submit": Changed & { results: { id: string, duplicate: boolean, error?: { message: string } }[] },
  *   "QueueService/CreateQueue": Changed & { queue: Queue },
  *   "QueueService/DeleteQueue": Changed,
- *   "QueueService/DrainWorker": Changed,
+ *   "QueueService/DrainWorker": Changed & { worker: Worker },
  *   "QueueService/GetQueue": { queue: Queue },
  *   "QueueService/ListWorkers": { workers: Worker[], nextPageToken: string },
  *   "QueueService/PauseQueue": Changed,
@@ -137,7 +141,7 @@
  *   "ScheduleService/ListSchedules": { schedules: Schedule[], nextPageToken: string },
  *   "ScheduleService/PauseSchedule": Changed,
  *   "ScheduleService/ResumeSchedule": Changed,
- *   "ScheduleService/TriggerSchedule": Changed,
+ *   "ScheduleService/TriggerSchedule": Changed & { id: string, duplicate: boolean },
  *   "SelectionService/ChangePackages": Changed & { count: string, skipped: string, skippedPackages: Skipped[],
  *     nextPageToken: string, withUndos: string, undos: string },
  *   "SelectionService/CountPackages": { count: string, revision: string },

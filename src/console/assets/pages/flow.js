@@ -8,7 +8,7 @@ import { param, queueHref, scheduleHref } from "../core/router.js";
 import { hostOf, loadTopology, recurrence, trigger } from "../core/topology.js";
 import { openDialog } from "../ui/dialog.js";
 import { icon } from "../ui/icons.js";
-import { loadOwners, suspensionNotice } from "../ui/owners.js";
+import { loadOrphans, suspensionNotice } from "../ui/owners.js";
 import { tableFooter } from "../ui/table.js";
 import * as ui from "../ui/widgets.js";
 
@@ -16,7 +16,7 @@ import * as ui from "../ui/widgets.js";
  * @import { Point } from "../core/graph.js"
  * @import { FlowNode, Topology } from "../core/topology.js"
  * @import { Alert, Page, Reference, Route, RoutePolicy } from "../core/types.js"
- * @typedef {Awaited<ReturnType<typeof loadOwners>>} Orphans
+ * @typedef {Awaited<ReturnType<typeof loadOrphans>>} Orphans
  */
 
 const MAX_NODES = 150;
@@ -33,10 +33,7 @@ export function flowPage() {
   let isPartial = false;
   const topology = poll(
     async (signal) => {
-      const [data, orphans] = await Promise.all([
-        loadTopology(param("q").trim(), signal),
-        loadOwners({ orphaned: true }, signal),
-      ]);
+      const [data, orphans] = await Promise.all([loadTopology(param("q").trim(), signal), loadOrphans(signal)]);
       isPartial = data.isPartial;
       return { ...data, orphans };
     },
@@ -161,8 +158,8 @@ function describe(node, orphans) {
   switch (node.type) {
     case "schedule": {
       const { name, schedule } = node;
-      const { paused, lastError, unrunnable } = schedule;
-      const [tone, status] = orphans("SCHEDULE", name)?.suspended
+      const { paused, suspended, lastError, unrunnable } = schedule;
+      const [tone, status] = suspended
         ? ["bad", "Suspended: "]
         : paused
           ? ["neutral", "Paused: "]
@@ -215,7 +212,7 @@ function showRoute(route, reference) {
         ["Priority", route.priority],
         ["Time to live", route.ttl && span(seconds(route.ttl))],
         ["Fallback", route.alternate && "Applies only if no other route matches"],
-        ["Required", route.required !== undefined && (route.required ? "Yes" : "No")],
+        ["Required", route.required ? "Yes" : "No"],
         ["Missed copies", route.missed && count(route.missed)],
       ]),
     ],

@@ -10,7 +10,7 @@ import { can, now } from "../core/session.js";
 import { recurrence } from "../core/topology.js";
 import { dimZero } from "../ui/lists.js";
 import { namedListPage } from "../ui/named-list.js";
-import { loadOwners, suspensionNotice } from "../ui/owners.js";
+import { suspensionNotice } from "../ui/owners.js";
 import { packageList } from "../ui/package-list.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
 import { schedulerCards } from "../ui/schedulers.js";
@@ -18,9 +18,8 @@ import * as ui from "../ui/widgets.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Page, Reference, Schedule } from "../core/types.js"
+ * @import { Page, Schedule } from "../core/types.js"
  * @import { Column } from "../ui/table.js"
- * @typedef {Schedule & { reference?: Reference }} Owned
  */
 
 /** Time for the leader to run an occurrence, and for this node to apply it. */
@@ -50,11 +49,8 @@ export function schedulesPage() {
     title: "Schedules",
     summary: "Packages that are submitted at recurring times",
     async load(request, signal) {
-      const [{ schedules, nextPageToken }, find] = await Promise.all([
-        call("ScheduleService/ListSchedules", request, { signal }),
-        loadOwners({ orphaned: true }, signal),
-      ]);
-      return { rows: schedules.map((row) => ({ ...row, reference: find("SCHEDULE", row.name) })), nextPageToken };
+      const { schedules, nextPageToken } = await call("ScheduleService/ListSchedules", request, { signal });
+      return { rows: schedules, nextPageToken };
     },
     every: untilNextRun,
     columns,
@@ -69,7 +65,7 @@ export function schedulesPage() {
   return { ...list, view: () => [list.view(), schedulers()] };
 }
 
-/** @returns {(Column<Owned> | false)[]} */
+/** @returns {(Column<Schedule> | false)[]} */
 const columns = () => [
   { label: "Schedule", cell: nameCell },
   { label: "Runs", cell: (row) => [h("code.clip", null, recurrence(row)), h("div.muted", null, row.timeZone)] },
@@ -79,12 +75,12 @@ const columns = () => [
   can("manage") && { label: "Actions", kind: "actions", cell: (row) => ui.inline([scheduleButtons(row)]) },
 ];
 
-/** @type {(count: (typeof COUNTS)[number]) => Column<Owned>} */
+/** @type {(count: (typeof COUNTS)[number]) => Column<Schedule>} */
 const countColumn = ([label, field]) => ({ label, kind: "number", cell: (row) => dimZero(count(row[field])) });
 
-/** @type {(schedule: Owned) => Child} Why it creates no packages, if that is so. */
-const stoppedBadge = ({ paused, reference }) =>
-  reference?.suspended ? ui.badge("Suspended", "bad") : paused && ui.badge("Paused", "warn");
+/** @type {(schedule: Schedule) => Child} Why it creates no packages, if that is so. */
+const stoppedBadge = ({ paused, suspended }) =>
+  suspended ? ui.badge("Suspended", "bad") : paused && ui.badge("Paused", "warn");
 
 /** @type {(schedule: Schedule) => Child} */
 const nameCell = ({ name, package: { queue } }) => [
@@ -93,8 +89,8 @@ const nameCell = ({ name, package: { queue } }) => [
 ];
 
 /** @type {(schedule: Schedule) => Child} */
-const lastRunCell = ({ lastId, lastTime, lastError, unrunnable, package: { queue } }) => [
-  lastId ? h("a", { href: packageHref(queue, lastId) }, ui.ago(lastTime)) : ui.muted("None yet"),
+const lastRunCell = ({ lastQueue, lastId, lastTime, lastError, unrunnable }) => [
+  lastId ? h("a", { href: packageHref(lastQueue, lastId) }, ui.ago(lastTime)) : ui.muted("None yet"),
   lastError && h("div", null, ui.badge(lastError, "bad")),
   unrunnable && h("div", { title: unrunnable }, ui.badge("No worker can run it", "bad")),
 ];
@@ -104,20 +100,17 @@ const lastRunCell = ({ lastId, lastTime, lastError, unrunnable, package: { queue
  * @returns {Page}
  */
 export function schedulePage(name) {
-  /** @type {(signal: AbortSignal) => Promise<Owned>} */
-  async function load(signal) {
-    const { schedule } = await call("ScheduleService/GetSchedule", { name, staleOk: true }, { signal });
-    const find = await loadOwners({ queue: schedule.package.queue }, signal);
-    return { ...schedule, reference: find("SCHEDULE", schedule.name) };
-  }
-  const result = poll(load, { every: (data) => untilNextRun(data ? [data] : []) });
+  const result = poll(
+    async (signal) => (await call("ScheduleService/GetSchedule", { name, staleOk: true }, { signal })).schedule,
+    { every: (data) => untilNextRun(data ? [data] : []) },
+  );
   const payloadCard = bytesCard("Payload");
   const none = ui.empty("No stored runs", "Finished packages are removed after their queue's retention time.");
   const packages = packageList({ schedule: name }, "all", none);
 
-  /** @param {Owned} schedule */
+  /** @param {Schedule} schedule */
   function content(schedule) {
-    const { lastError, unrunnable, reference, redacted, package: item } = schedule;
+    const { lastError, unrunnable, redacted, package: item } = schedule;
     return [
       warningsAbout(schedule).map((text) => ui.notice("warn", "Saved, but this may be a mistake", ui.withCode(text))),
       lastError && ui.notice("bad", "The package of the latest run was rejected", h("code", null, lastError)),
@@ -128,7 +121,7 @@ export function schedulePage(name) {
           h("code", null, unrunnable),
           "Deploy a worker that can run it, or correct the schedule's package.",
         ),
-      suspensionNotice(reference),
+      suspensionNotice(schedule),
       h(
         "div.columns",
         null,
@@ -158,15 +151,15 @@ export function schedulePage(name) {
   return { title: name, view };
 }
 
-/** @type {(schedule: Owned) => [string, Child][]} */
-const runs = ({ paused, reference, nextTimes, lastId, lastTime, package: { queue } }) => [
+/** @type {(schedule: Schedule) => [string, Child][]} */
+const runs = ({ paused, suspended, nextTimes, lastQueue, lastId, lastTime }) => [
   [
     "Next runs",
-    reference?.suspended || paused
-      ? ui.muted(`None while ${reference?.suspended ? "suspended" : "paused"}`)
+    suspended || paused
+      ? ui.muted(`None while ${suspended ? "suspended" : "paused"}`)
       : nextTimes.map((time) => h("div", null, ui.fullTime(time))),
   ],
-  ["Last package", lastId ? ui.packageLink(queue, lastId) : ui.muted("None yet")],
+  ["Last package", lastId ? ui.packageLink(lastQueue, lastId) : ui.muted("None yet")],
   ["Submitted", ui.fullTime(lastTime)],
 ];
 
@@ -174,14 +167,14 @@ const runs = ({ paused, reference, nextTimes, lastId, lastTime, package: { queue
 const counts = (schedule) =>
   COUNTS.map(([label, field, meaning]) => [label, [count(schedule[field]), ui.muted(` · ${meaning}`)]]);
 
-/** @type {(schedule: Owned) => [string, Child][]} */
+/** @type {(schedule: Schedule) => [string, Child][]} */
 const definition = (schedule) => {
   const { cron, timeZone, overlap, package: item } = schedule;
   return [
     ["Runs", h("code", null, recurrence(schedule))],
     ["Time zone", cron && (timeZone || "UTC")],
     ["Overlap", overlap === "ALLOW" ? "Allowed" : "Skips a run while the previous one is unfinished"],
-    ["Owner", schedule.reference?.owner],
+    ["Owner", schedule.owner],
     ["Queue", ui.queueLink(item.queue)],
     ["Kind", item.kind],
     ["Group", item.groupKey],

@@ -77,7 +77,7 @@ function payloadText({ preview, payloadBytes = "0" }) {
 
 /** @type {(row: FoundPackage) => string} */
 export const errorText = ({ error, package: item }) =>
-  error ?? errorLine(item.lastFailure?.message ?? item.labels["wharf.error"] ?? item.unrunnable ?? "");
+  error ?? item.lastFailure?.summary ?? errorLine(item.labels["wharf.error"] ?? item.unrunnable ?? "");
 
 /** @type {(row: FoundPackage) => Child} A dead letter shows the attempts that it had in its origin queue. */
 const attemptsText = ({ package: item, originQueue }) =>

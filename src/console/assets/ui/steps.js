@@ -2,7 +2,7 @@
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { plural, words } from "../core/format.js";
+import { errorLine, plural, words } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { can, now } from "../core/session.js";
 import { excerpt } from "./payload.js";
@@ -70,7 +70,7 @@ export function stepEntry(step, index, isActive, action) {
         step.finishTime &&
         step.finishTime !== step.createTime &&
         h("p.muted", null, "Ended ", ago(step.finishTime)),
-      errorMessage(step.error),
+      errorMessage({ message: step.error, summary: errorLine(step.error) }),
       value && h("p", null, excerpt("Value", name, value, step.contentType)),
     ],
   };

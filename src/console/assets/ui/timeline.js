@@ -81,7 +81,7 @@ function runEntry(run) {
       took,
       !charged && "; not counted as an attempt",
     ),
-    errorMessage(failure?.message ?? ""),
+    failure && errorMessage(failure),
     runLog(run),
   );
 }
