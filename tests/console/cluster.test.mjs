@@ -145,15 +145,58 @@ test("a token is offered actions only on the queues that its patterns match", as
   await signOut();
 });
 
-test("live updates and actions continue after the leader is killed", async () => {
-  await signIn(cluster.token);
-  await tab.go("/");
-  await tab.column("Queues", "Ready", ["1", "1"]);
-  const killed = await until(async () => {
+/** Makes the node that serves the console a follower, and returns the leader. */
+const otherLeader = () =>
+  until(async () => {
     const leader = await cluster.leader();
     if (leader === serving) await cluster.call("ClusterService/TransferLeadership");
     return leader !== serving && leader;
   });
+
+test("a follower shows an exhausted submit rate, which only the leader knows", async () => {
+  await signIn(cluster.token);
+  await otherLeader();
+  const pattern = "limited/*";
+  await cluster.createQueue("limited/jobs");
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern } });
+  await cluster.change("CapacityService/UpdateQuotaPolicy", { pattern, submitRate: { count: 1, period: "3600s" } });
+  await cluster.submit("limited/jobs", ["only"]);
+  await tab.go("/");
+  await tab.see("refuses submits that exceed its rate");
+  await cluster.change("QueueService/DeleteQueue", { name: "limited/jobs", force: true });
+  await cluster.change("QuotaService/DeleteQuota", { pattern });
+});
+
+test("a submit through a follower during a failover creates one package", async () => {
+  await cluster.createQueue("failover");
+  await tab.go("/queues/failover");
+  await tab.button("Submit a package").click();
+  const id = await tab.dialog.getByLabel("Id", { exact: true }).inputValue();
+  const killed = await otherLeader();
+  const url = cluster.urls.get(killed);
+  // The leader dies after the click, so the follower gets the request before it can know of another.
+  await page.route("**/Submit", (route) => cluster.kill(killed).then(() => route.continue()), { times: 1 });
+  await tab.button("Submit", tab.dialog).click();
+  await page.waitForFunction(() => document.querySelector("dialog [role=alert]")?.textContent !== "");
+  if (await tab.dialog.count()) {
+    await tab.see(/may (still )?have been applied|nothing was applied/i, tab.dialog);
+    await cluster.leader();
+    await tab.confirm("Submit");
+  }
+  await tab.heading(id);
+  assert.equal((await cluster.queue("failover")).stats.ready, "1");
+
+  await cluster.change("QueueService/DeleteQueue", { name: "failover", force: true });
+  cluster.nodes.start(killed);
+  cluster.urls.set(killed, url);
+  await tab.go("/");
+  await tab.see("Healthy");
+});
+
+test("live updates and actions continue after the leader is killed", async () => {
+  await tab.go("/");
+  await tab.column("Queues", "Ready", ["1", "1"]);
+  const killed = await otherLeader();
   await cluster.kill(killed);
   const leader = await cluster.leader();
   await tab.see(`Node ${killed} is unreachable`);
@@ -168,11 +211,13 @@ test("live updates and actions continue after the leader is killed", async () =>
 });
 
 test("without a quorum, pages say so and show the last known state", async () => {
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern: "shop/*", maxPackages: 1 } });
   await cluster.kill([...cluster.urls.keys()].find((node) => node !== serving));
   await tab.see("No quorum", page.getByRole("alert"));
   await page.reload();
   await tab.see(`the last known state of node ${serving}`);
   await tab.column("Queues", "Ready", ["2", "1"]);
+  await tab.column("Quotas", "Status", ["Exhausted: packages"]);
   await tab.go("/queues/mail/packages/waiting");
   await tab.see("private text");
   await tab.see("The explanation needs the leader");

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { after, afterEach, before, test } from "node:test";
 import { launchChromium } from "./support/chromium.mjs";
-import { TestCluster } from "./support/cluster.mjs";
+import { TestCluster, base64, until } from "./support/cluster.mjs";
 import { Tab } from "./support/console.mjs";
 
 let cluster, browser, tab, page;
@@ -18,7 +18,7 @@ before(async () => {
 afterEach(() => tab.assertNoProblems());
 after(() => Promise.all([browser?.close(), cluster?.nodes.close()]));
 
-async function assertNoCards() {
+test("quotas and references are hidden if there are none", async () => {
   for (const [path, method, card] of [
     ["/queues", "ListQuotas", "Quotas"],
     ["/queues/a%2Fjobs", "ListReferences", "Referenced by"],
@@ -27,13 +27,6 @@ async function assertNoCards() {
     await tab.see("a/jobs");
     assert.equal(await tab.card(card).count(), 0);
   }
-}
-
-test("quotas and references are hidden if there are none, or the node lacks the RPCs", async () => {
-  await assertNoCards();
-  await page.route(/List(Quotas|QuotaPolicies|References)$/, (route) => route.fulfill({ status: 404, json: {} }));
-  await assertNoCards();
-  await page.unrouteAll();
 });
 
 test("the queues page shows each quota's usage", async () => {
@@ -41,7 +34,7 @@ test("the queues page shows each quota's usage", async () => {
   await cluster.change("QuotaService/SetQuota", { quota: { pattern: "b/*", maxBytes: 2 ** 20, maxQueues: 0 } });
   await cluster.submit("a/jobs", ["first", "second"]);
   await tab.go("/queues");
-  await tab.column("Quotas", "Status", ["Exhausted: packages", "OK"]);
+  await tab.column("Quotas", "Status", ["Exhausted: packages", "Exhausted: queues"]);
   await tab.column("Quotas", "Packages", ["2 / 2", "0 / no limit"]);
   await tab.column("Quotas", "Queues", ["1 / no limit", "0 / 0"]);
   await tab.see("0 B / 1 MiB", tab.row("Quotas", "b/*"));
@@ -64,6 +57,32 @@ test("the queues page shows each quota's ceiling, parked packages and submit rat
   await tab.column("Quotas", "Submit rate", ["500/s", "no limit"]);
   await tab.see("4 MiB", tab.row("Quotas", "b/*"));
   await tab.assertPresentable();
+});
+
+test("a full quota shows what it refuses, and the remedy", async () => {
+  for (const pattern of ["a/*", "b/*"]) await cluster.change("QuotaService/DeleteQuota", { pattern });
+  await tab.go("/");
+  await tab.see("Healthy");
+  const limits = { packages: { maxPackages: 1 }, queues: { maxQueues: 1 }, bytes: { maxBytes: 4096 }, rate: {} };
+  for (const [limit, fields] of Object.entries(limits)) {
+    const [pattern, queue] = [`${limit}/*`, `${limit}/jobs`];
+    await cluster.createQueue(queue);
+    await cluster.change("QuotaService/SetQuota", { quota: { pattern, ...fields } });
+    if (limit === "rate")
+      await cluster.change("CapacityService/UpdateQuotaPolicy", { pattern, submitRate: { count: 1, period: "3600s" } });
+    const { usage } = await until(async () => {
+      await cluster.submit(queue, [{ payload: base64("x".repeat(1000)) }]);
+      return (await cluster.call("QuotaService/ListQuotas")).quotas.find((quota) => quota.usage.exhausted === limit);
+    });
+    for (const path of ["/queues", "/"]) {
+      await tab.go(path);
+      for (const text of [usage.problem, `Remedy: ${usage.remedy}`]) await tab.see(text.replaceAll("`", ""));
+      if (path === "/queues") await tab.column("Quotas", "Status", [`Exhausted: ${limit}`]);
+    }
+    await tab.see("Degraded");
+    if (limit === "rate") await tab.assertPresentable();
+    await cluster.change("QuotaService/DeleteQuota", { pattern });
+  }
 });
 
 test("a route shows whether it is required, and its missed copies", async () => {

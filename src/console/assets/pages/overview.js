@@ -1,4 +1,4 @@
-// Is the cluster healthy? Alarms, totals, charts, nodes and the deepest queues.
+// Is the cluster healthy? Alarms, exhausted quotas, totals, charts, nodes and the deepest queues.
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -8,6 +8,7 @@ import { href } from "../core/router.js";
 import { quorum, status } from "../core/session.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
 import { queueTable } from "../ui/lists.js";
+import { pollQuotas, quotaNotices } from "../ui/quotas.js";
 import { table } from "../ui/table.js";
 import { ago, badge, card, clipped, inline, loaded, muted, notice, pageHeader, withCode } from "../ui/widgets.js";
 import { noQueues } from "./queues.js";
@@ -25,11 +26,12 @@ export function overviewPage() {
   const queues = poll((signal) =>
     call("InspectService/SearchQueues", { order: "DEPTH", descending: true, pageSize: DEEPEST_QUEUES }, { signal }),
   );
+  const quotas = pollQuotas();
   const charts = activityCharts();
 
   function view() {
     const node = status.data;
-    const problems = nodes.data && problemsOf(nodes.data.nodes);
+    const problems = nodes.data && [...problemsOf(nodes.data.nodes), ...quotaNotices(quotas.data)];
     const summary = node && [
       plural(node.members.length, "node"),
       node.leader === "0" ? "no leader" : `node ${node.leader} leads in term ${node.term}`,
@@ -38,7 +40,7 @@ export function overviewPage() {
     ];
     return [
       pageHeader("Overview", {
-        badges: node && problems && health(node, problems.length),
+        badges: node && problems && !quotas.isLoading && health(node, problems.length),
         summary: summary?.join(" · "),
       }),
       problems?.length ? h("section.stack", { "aria-label": "Alarms" }, problems) : undefined,

@@ -9,6 +9,7 @@ import { hrefWith, param } from "../core/router.js";
 import { can } from "../core/session.js";
 import { rateText } from "../core/settings.js";
 import { QUEUE_COLUMNS, depth, queueTable } from "../ui/lists.js";
+import { pollQuotas, quotaNotices } from "../ui/quotas.js";
 import { sorting, table, tableFooter } from "../ui/table.js";
 import {
   badge,
@@ -48,10 +49,7 @@ export function queuesPage() {
   const result = poll((signal) => call("InspectService/SearchQueues", request(), { signal }), {
     key: () => JSON.stringify(request()),
   });
-  const quotas = poll(async (signal) => (await call("QuotaService/ListQuotas", { staleOk: true }, { signal })).quotas, {
-    every: SLOW,
-    optional: true,
-  });
+  const quotas = pollQuotas();
   const policies = poll((signal) => call("CapacityService/ListQuotaPolicies", { staleOk: true }, { signal }), {
     every: SLOW,
     optional: true,
@@ -79,6 +77,7 @@ export function queuesPage() {
         summary,
         actions: [filterField("q", "Filter by name"), can("manage") && button("Create queue", createQueue)],
       }),
+      quotaNotices(quotas.data),
       h("div.card", null, loaded(result, list)),
       Boolean(quotas.data?.length) &&
         card(
@@ -92,7 +91,7 @@ export function queuesPage() {
 
 /**
  * @param {Quota[]} quotas
- * @param {QuotaPolicy[]} policies Empty before machine version 7.
+ * @param {QuotaPolicy[]} policies
  */
 function quotaTable(quotas, policies) {
   const byPattern = new Map(policies.map((policy) => [policy.pattern, policy]));
