@@ -266,33 +266,46 @@ property("Group limits", LIMIT_EDITS, async (queue, random, { changes }, type) =
   assert.deepEqual((await cluster.queue(queue)).settings.groups.limits, { [key]: { ...limits, ...changes() } });
 });
 
-test("a copy from the history keeps its attempt limit and time to live, and names what is not recorded", async () => {
-  await cluster.createQueue("charges", { historyDetails: true, keepFinishedCount: 0, dedupWindow: "0s" });
-  await cluster.submit("charges", [{ id: "job", payload: base64("charge 10"), maxAttempts: 1, ttl: "3600s" }]);
-  const original = submitted(await cluster.package("charges", "job"));
-  await cluster.change("WorkerService/CompletePackage", { completion: (await cluster.lease("charges"))[0] });
-  await until(async () => (await cluster.call("PackageService/ListHistory", { queue: "charges" })).entries.length > 0);
-  await tab.go("/queues/charges/packages/job");
-  await tab.button("Submit again").click();
-  await tab.see("does not record a job's reply and forward targets", tab.dialog);
-  await tab.assertPresentable();
-  assert.deepEqual(submitted(await submitCopy("charges")), original);
-});
+for (const [source, settings] of Object.entries({
+  queue: {},
+  history: { keepFinishedCount: 0, dedupWindow: "0s" },
+}))
+  test(`the copy of a completed job from the ${source} has all of its options`, async () => {
+    const queue = `charges-${source}`;
+    // The job's own limit equals the queue's, and must still be copied.
+    await cluster.createQueue(queue, { historyDetails: true, maxAttempts: 1, ...settings });
+    const options = { maxAttempts: 1, ttl: "3600s", replyTo: "replies", forwardTo: "next" };
+    const unique = { uniqueKey: "k", uniquePerKind: true };
+    await cluster.submit(queue, [{ id: "job", kind: "a", payload: base64("charge 10"), ...options, ...unique }]);
+    const original = submitted(await cluster.package(queue, "job"));
+    await cluster.change("WorkerService/CompletePackage", { completion: (await cluster.lease(queue))[0] });
+    await until(async () => (await cluster.call("PackageService/ListHistory", { queue })).entries.length > 0);
+    await cluster.submit(queue, [{ id: "other", kind: "b", ...unique }]);
+    await tab.go(`/queues/${queue}/packages/job`);
+    await tab.button("Submit again").click();
+    assert.equal(await tab.dialog.getByLabel("Max attempts").inputValue(), "1");
+    assert.equal(await tab.dialog.getByLabel("Unique within").inputValue(), "kind");
+    assert.equal(await tab.dialog.locator(".notice").count(), 0);
+    assert.deepEqual(submitted(await submitCopy(queue)), original);
+  });
 
-test("the copy of a dead letter has the options of its job", async () => {
-  await cluster.createQueue("dead");
-  await cluster.createQueue("orders", { deadLetterQueue: "dead" });
-  const options = { maxAttempts: 2, replyTo: "replies", forwardTo: "next", uniqueKey: "k", uniquePerKind: true };
-  await cluster.submit("orders", [{ id: "job", kind: "a", ...options }]);
-  const original = submitted(await cluster.package("orders", "job"));
-  await cluster.fail("orders", ["broken"]);
-  await cluster.submit("orders", [{ id: "other", kind: "b", uniqueKey: "k", uniquePerKind: true }]);
-  await tab.go("/queues/orders/packages/job");
-  await tab.see("waits as a dead letter");
-  await tab.button("Submit again").click();
-  await tab.see("does not record its job's time to live", tab.dialog);
-  assert.deepEqual(submitted(await submitCopy("orders")), original);
-});
+for (const history of ["FAILURES", "NONE"])
+  test(`the copy of a dead letter has the options of its job, with history ${history}`, async () => {
+    const [queue, isRecorded] = [`orders-${history}`, history !== "NONE"];
+    await cluster.createQueue(`dead-${history}`);
+    await cluster.createQueue(queue, { deadLetterQueue: `dead-${history}`, history, keepFinishedCount: 0 });
+    const options = { maxAttempts: 2, replyTo: "replies", forwardTo: "next", uniqueKey: "k", uniquePerKind: true };
+    await cluster.submit(queue, [{ id: "job", kind: "a", ttl: "3600s", ...options }]);
+    const original = submitted(await cluster.package(queue, "job"));
+    await cluster.fail(queue, ["broken"]);
+    await cluster.submit(queue, [{ id: "other", kind: "b", uniqueKey: "k", uniquePerKind: true }]);
+    await tab.go(`/queues/${queue}/packages/job`);
+    await tab.see("waits as a dead letter");
+    if (isRecorded) await tab.see("Attempt 1 on tester", tab.card("Timeline"));
+    await tab.button("Submit again").click();
+    if (!isRecorded) await tab.see("does not record its job's time to live", tab.dialog);
+    assert.deepEqual(submitted(await submitCopy(queue)), { ...original, ttl: isRecorded ? "3600s" : undefined });
+  });
 
 test("what cannot be copied is named, and a held unique key keeps the form open", async () => {
   await cluster.createQueue("joins");
@@ -300,8 +313,9 @@ test("what cannot be copied is named, and a held unique key keeps the form open"
   await cluster.submit("joins", ["part", { id: "join", batch: "import", after: [{ id: "part" }], uniqueKey: "k" }]);
   await tab.go("/queues/joins/packages/join");
   await tab.button("Submit again").click();
-  for (const text of ["does not join the batch import", "does not get the job's 1 input", "only to its kind"])
+  for (const text of ["does not join the batch import", "does not get the results of the job's dependencies"])
     await tab.see(text, tab.dialog);
+  await tab.assertPresentable();
   assert.equal(await tab.dialog.getByLabel("Max attempts").inputValue(), "", "the queue's limit is not copied");
   await tab.reject("Submit", "Nothing was submitted: package join already holds the unique key");
   await tab.fill({ "Unique key": "free" });

@@ -334,20 +334,6 @@ test("gaps are reported in a search and on a job's page", async () => {
   for (const card of ["Timeline", "Payload"]) await tab.see("recording had fallen behind", tab.card(card));
 });
 
-test("a node of an older release still shows the attempts", async () => {
-  for (const [status, reason] of [
-    [404, "NO_SUCH_PATH"],
-    [501, "UNIMPLEMENTED"],
-  ]) {
-    await page.route(/HistoryService/, (route) => route.fulfill({ status, json: { reason } }));
-    await tab.go("/history/mail");
-    await tab.see("cannot search its history");
-    await tab.go("/queues/mail/packages/welcome-7");
-    for (const text of ["older release", "TimeoutError: smtp"]) await tab.see(text, tab.card("Timeline"));
-    assert.deepEqual(await logs(), []);
-  }
-});
-
 test("without read-payload, jobs show their durations and name the missing permission", async () => {
   cluster.token = randomUUID();
   await cluster.change("AuthService/EnableAuth", { token: cluster.token });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, afterEach, before, test } from "node:test";
 import { launchChromium } from "./support/chromium.mjs";
-import { TestCluster, base64 } from "./support/cluster.mjs";
+import { TestCluster, base64, until } from "./support/cluster.mjs";
 import { Tab } from "./support/console.mjs";
 
 const ID = "0190a7c2-5b1e-7f3a-9c44-2d8e6f1b3a57";
@@ -103,4 +103,106 @@ test("a job that is no longer stored shows its completion, not its earlier death
   await tab.go("/queues/refunds/packages/refund");
   await tab.see("The queue no longer stores this package");
   assert.equal(await tab.page.locator("main .badge").first().textContent(), "Completed");
+});
+
+/** Waits until the history has every change so far, and opens the page of the package `job`. */
+async function openRemoved(queue, query = "") {
+  const { revision } = await cluster.call("ClusterService/GetStatus");
+  await until(
+    async () =>
+      Number((await cluster.call("PackageService/ListHistory", { queue })).coveredRevision) >= Number(revision),
+  );
+  await tab.go(`/queues/${encodeURIComponent(queue)}/packages/job${query}`);
+}
+
+const shownState = () => tab.page.locator("main .badge").first().textContent();
+
+const PURGES = {
+  async "list of ids"(queue) {
+    const { packages } = await cluster.call("PackageService/ListPackages", { queue });
+    const filter = { queue, ids: packages.map(({ id }) => id) };
+    await cluster.change("SelectionService/ChangePackages", { filter, action: "PURGE" });
+  },
+  selection: (queue) => cluster.change("SelectionService/ChangePackages", { filter: { queue }, action: "PURGE" }),
+  sweep: (queue) => cluster.change("PackageService/PurgePackages", { queue }),
+};
+
+for (const [way, purge] of Object.entries(PURGES))
+  for (const isLetter of [false, true])
+    test(`a ${isLetter ? "dead letter" : "dead job"} that a ${way} has purged shows its death`, async () => {
+      for (const dedupWindow of ["3600s", "0s"]) {
+        const queue = `purged-${way.replaceAll(" ", "-")}-${isLetter}-${dedupWindow}`;
+        const deadLetterQueue = isLetter ? `${queue}-dead` : "";
+        if (isLetter) await cluster.createQueue(deadLetterQueue, { dedupWindow });
+        await cluster.createQueue(queue, {
+          deadLetterQueue,
+          dedupWindow,
+          ...(dedupWindow === "0s" && { keepFinishedCount: 0 }),
+        });
+        await cluster.submit(queue, ["job"]);
+        await cluster.fail(queue, [ERROR]);
+        await purge(deadLetterQueue || queue);
+        await openRemoved(queue);
+        await tab.see("This job died and was purged");
+        assert.equal(await shownState(), "Dead");
+        for (const text of ["Attempt 1 on tester", ERROR]) await tab.see(text, tab.card("Timeline"));
+        assert.doesNotMatch(await tab.page.locator("main").textContent(), /Cancelled|may have run|Discarded when/);
+      }
+    });
+
+for (const isLetter of [false, true])
+  test(`a retried ${isLetter ? "dead letter" : "dead job"} that has completed and left its queue is shown as completed`, async () => {
+    for (const dedupWindow of ["3600s", "0s"]) {
+      const queue = `retried-${isLetter}-${dedupWindow}`;
+      const settings = { keepFinishedCount: 0, dedupWindow };
+      if (isLetter) await cluster.createQueue(`${queue}-dead`, settings);
+      await cluster.createQueue(queue, { ...settings, deadLetterQueue: isLetter ? `${queue}-dead` : "" });
+      await cluster.submit(queue, ["job"]);
+      const { createTime } = await cluster.package(queue, "job");
+      for (const error of ["first", "second"]) {
+        await cluster.fail(queue, [error]);
+        await cluster.change("JobService/RetryJob", { queue, id: "job" });
+      }
+      await cluster.change("WorkerService/CompletePackage", { completion: (await cluster.lease(queue))[0] });
+      // The second is the link in a search of the history.
+      for (const query of ["", `?created=${createTime}`]) {
+        await tab.go("/queues");
+        await openRemoved(queue, query);
+        await tab.see("The queue no longer stores this package");
+        assert.equal(await shownState(), "Completed", tab.page.url());
+      }
+    }
+  });
+
+test("the history leads from a dead letter to its completion in another queue, unless that is not recorded", async () => {
+  const settings = { keepFinishedCount: 0, dedupWindow: "0s" };
+  for (const history of ["FAILURES", "NONE"]) {
+    const [queue, dead, target] = ["first", "dead", "second"].map((name) => `${history.toLowerCase()}/${name}`);
+    await cluster.createQueue(dead, settings);
+    await cluster.createQueue(target, { ...settings, history });
+    await cluster.createQueue(queue, { ...settings, deadLetterQueue: dead });
+    await cluster.submit(queue, ["job"]);
+    await cluster.fail(queue, [ERROR]);
+    const letter = (await cluster.call("JobService/GetJob", { queue, id: "job" })).package.id;
+    await cluster.change("QueueService/RedriveQueue", { from: dead, to: target });
+    await cluster.change("WorkerService/CompletePackage", { completion: (await cluster.lease(target))[0] });
+    await openRemoved(queue);
+    await tab.see(ERROR, tab.card("Timeline"));
+    assert.equal(await shownState(), history === "NONE" ? "Dead" : "Completed");
+    if (history === "NONE") await tab.see("It may have run since");
+    else {
+      await tab.go(`/queues/${encodeURIComponent(dead)}/packages/${encodeURIComponent(letter)}`);
+      assert.equal(await shownState(), "Completed");
+    }
+  }
+});
+
+test("a job is not called purged if the history has a gap after its death", async () => {
+  const gaps = [{ fromRevision: "999998", toRevision: "999999", time: "2020-06-15T12:00:00Z" }];
+  await tab.page.route("**/ListHistory", async (route) =>
+    route.fulfill({ json: { ...(await (await route.fetch()).json()), gaps } }),
+  );
+  await openRemoved("purged-sweep-false-0s");
+  await tab.see("It may have run since");
+  await tab.page.unrouteAll({ behavior: "ignoreErrors" });
 });

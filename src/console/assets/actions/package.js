@@ -3,20 +3,19 @@
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { payloadEditor } from "../core/editors.js";
-import { plural } from "../core/format.js";
 import { queueHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
 import { field, openDialog } from "../ui/dialog.js";
 import { UNFINISHED } from "../ui/package-list.js";
 import { isCall } from "../ui/steps.js";
 import { toast } from "../ui/toast.js";
-import { button } from "../ui/widgets.js";
+import { button, withCode } from "../ui/widgets.js";
 import { submitPackage } from "./queue.js";
 import { CASCADE, byForce, confirmAction, isPermitted, preview, undosNotice } from "./selection.js";
 import { cancelGracefully, sendButtons, showCancellation } from "./steps.js";
 
 /**
- * @import { Job, NewPackage, Package, Queue, Step } from "../core/types.js"
+ * @import { Job, Package, Resubmission, Step } from "../core/types.js"
  * @import { Content } from "../ui/dialog.js"
  * @import { Selection } from "./selection.js"
  */
@@ -65,71 +64,17 @@ export function packageButtons(job, steps) {
 }
 
 /**
- * Opens the submit form with a copy of a job. The copy of a dead letter goes to the queue in which its job died.
- * @param {{ item: Package, isRemoved: boolean }} found
+ * Opens the submit form with a copy of a job.
+ * @param {Resubmission} resubmission
  * @param {string | undefined} payload Undefined if it is not available.
- * @param {Queue | undefined} source The job's queue.
  * @param {boolean} isLoading
  */
-export function submitAgainButton({ item, isRemoved }, payload, source, isLoading) {
-  const { kind, contentType, labels, priority, batch, inputs } = item;
-  const isLetter = "wharf.attempts" in labels;
-  const options = isLetter ? letterOptions(item) : ownOptions(item, source);
-  const copy = {
-    kind,
-    payload: payload ?? "",
-    contentType,
-    // The trace context also has this prefix.
-    labels: Object.fromEntries(Object.entries(labels).filter(([key]) => !key.startsWith("wharf."))),
-    priority,
-    ...options,
-  };
-  const added = Object.keys(labels).filter((key) => /^wharf\.(?!trace)/.test(key));
-  const differences = [
-    payload === undefined && "The job's payload is not available. Enter it below.",
-    batch && ["The copy does not join the batch ", h("code", null, batch), "."],
-    inputs.length > 0 && `The copy does not get the job's ${plural(inputs.length, "input")}.`,
-    ...(isLetter
-      ? ["A dead letter does not record its job's time to live."]
-      : [
-          added.length > 0 && `The copy lacks the labels that the server added: ${added.sort().join(", ")}.`,
-          isRemoved && "The history does not record a job's reply and forward targets, or its inputs.",
-          copy.uniqueKey && "It is not known whether the job's unique key applied only to its kind. Choose below.",
-        ]),
-  ];
-  return (
-    can("submit", copy.queue) &&
-    button("Submit again", () => submitPackage(copy.queue, copy, differences), { disabled: isLoading })
-  );
+export function submitAgainButton({ package: copy, differences }, payload, isLoading) {
+  const noPayload = payload === undefined && "The job's payload is not available. Enter it below.";
+  const open = () =>
+    submitPackage(copy.queue, { ...copy, payload: payload ?? "" }, [noPayload, ...differences.map(withCode)]);
+  return can("submit", copy.queue) && button("Submit again", open, { disabled: isLoading });
 }
-
-/** @typedef {Omit<NewPackage, "kind" | "payload" | "contentType" | "labels">} Options */
-
-/** @type {(item: Package, source: Queue | undefined) => Options} */
-const ownOptions = (
-  { queue, groupKey, uniqueKey, replyTo, forwardTo, maxAttempts, createTime, expireTime },
-  source,
-) => ({
-  queue,
-  groupKey,
-  uniqueKey,
-  replyTo,
-  forwardTo,
-  // A package reports its queue's limit if it has none. As the copy's own, that would override the limit of its task.
-  maxAttempts: maxAttempts === source?.settings.maxAttempts ? undefined : maxAttempts,
-  ttl: expireTime && `${(Date.parse(expireTime) - Date.parse(createTime ?? "")) / 1000}s`,
-});
-
-/** @type {(letter: Package) => Options} A dead letter has its job's options in its labels. */
-const letterOptions = ({ queue, groupKey, uniqueKey, labels }) => ({
-  queue: labels["wharf.first-origin-queue"] ?? labels["wharf.origin-queue"] ?? queue,
-  groupKey: labels["wharf.group-key"] ?? groupKey,
-  uniqueKey: labels["wharf.unique-key"] ?? uniqueKey,
-  uniquePerKind: "wharf.unique-per-kind" in labels,
-  replyTo: labels["wharf.reply-to"] ?? "",
-  forwardTo: labels["wharf.forward-to"] ?? "",
-  maxAttempts: Number(labels["wharf.max-attempts"]) || undefined,
-});
 
 /** @param {Package} item */
 function retryPackage({ queue, id, revision }) {

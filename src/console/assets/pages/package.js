@@ -5,7 +5,7 @@ import { stepButton } from "../actions/steps.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
-import { findEntry, isSameTime } from "../core/history.js";
+import { findEntry, followMoves, isSameTime, movedPlace } from "../core/history.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { historyHref, href, packageHref, param, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -22,9 +22,16 @@ import * as ui from "../ui/widgets.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Attempt, Identity, Job, Package, Page, Queue } from "../core/types.js"
- * @typedef {{ item: Package, job?: Job, recorded?: Attempt[], isRemoved: boolean }} Found `recorded` has the attempts
- *   from history.
+ * @import { Attempt, Identity, Job, Package, Page, Queue, Resubmission } from "../core/types.js"
+ * @typedef {object} Found
+ * @property {Package} item
+ * @property {boolean} isRemoved
+ * @property {Job} [job] Set if the package is stored.
+ * @property {Identity} [original] Set if the package is a copy.
+ * @property {Resubmission} [resubmission]
+ * @property {Attempt[]} [recorded] The attempts from the history.
+ * @property {boolean} [isPurged]
+ * @property {boolean} [isFinal] Whether the history shows how the job ended.
  */
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
@@ -58,7 +65,7 @@ export function packagePage(queue, id) {
     every: (data) => (data?.item.state === "COMPLETED" ? SLOW : FAST),
     key: () => `${param("created")} ${param("record")}`,
   });
-  const history = jobHistory(queue, () => found.data && { item: found.data.item, original: found.data.job?.original });
+  const history = jobHistory(queue, () => found.data);
   const attempts = poll((signal) => call("InspectService/ListAttempts", { queue, id }, { signal }));
   const steps = pollSteps(queue, id);
   const explanation = poll(
@@ -123,6 +130,7 @@ export function packagePage(queue, id) {
     if (!can("read-payload", queue)) return REDACTED;
     if (knownPayload(data) === "") return "Empty.";
     if (isPayloadLoading() || payload.error) return payload.error?.message ?? "Loading…";
+    if (data.isPurged) return `Discarded by the purge. ${history.payload().whyMissing}`;
     const fate = data.item.movedTo
       ? "The payload has moved to another queue with the package."
       : "Discarded when the package finished.";
@@ -144,16 +152,7 @@ export function packagePage(queue, id) {
     const error = isRemoved ? undefined : (attempts.error ?? steps.error);
     const ended = (isRemoved ? recorded : attempts.data?.attempts) ?? [];
     return [
-      isRemoved
-        ? ui.notice(
-            "neutral",
-            "The queue no longer stores this package",
-            recorded &&
-              (item.movedTo
-                ? "This is its entry in the node's history. The job moved on, and may have run since."
-                : "This is its entry in the node's history."),
-          )
-        : ui.card("Explanation", diagnosis(item)),
+      isRemoved || data.isPurged ? removalNotice(data) : ui.card("Explanation", diagnosis(item)),
       progressCard(item),
       inputsCard(item, payload.data?.inputs, whyNoInputResult(item)),
       h(
@@ -185,6 +184,12 @@ export function packagePage(queue, id) {
     ];
   }
 
+  /** @param {Found} data */
+  function submitAgain(data) {
+    const resubmission = history.resubmission(data.resubmission);
+    return resubmission && submitAgainButton(resubmission, knownPayload(data), isPayloadLoading());
+  }
+
   const view = () => [
     ui.pageHeader(found.data?.job?.original?.id ?? id, {
       trail: [
@@ -194,13 +199,7 @@ export function packagePage(queue, id) {
       badges: found.data && statusBadge(found.data),
       actions: found.data && [
         found.data.job && packageButtons(found.data.job, steps.data ?? []),
-        found.data.item.createTime &&
-          submitAgainButton(
-            found.data,
-            knownPayload(found.data),
-            history.source.data,
-            isPayloadLoading() || history.source.isLoading,
-          ),
+        submitAgain(found.data),
       ],
     }),
     found.error?.reason === "PACKAGE_NOT_FOUND" ? notFound(history.source.data) : ui.loaded(found, content),
@@ -225,17 +224,47 @@ async function findPackage(queue, id, signal) {
   if (!(stored instanceof ApiError) && stored.package.createTime) {
     if ((record.queue !== queue || record.id !== id) && location.hash === hash)
       location.replace(packageHref(record.queue, record.id, { created: created && stored.package.createTime }));
-    return { item: stored.package, job: { retriable: false, stranded: false, ...stored }, isRemoved: false };
+    /** @type {Job} */
+    const job = { retriable: false, stranded: false, ...stored };
+    const { package: item, original, resubmission } = job;
+    // A job's own record can outlive its dead letter.
+    const end =
+      item.movedTo && !param("record") ? await followMoves({ package: item, attempts: [] }, signal) : undefined;
+    return { item, job, original, resubmission, isRemoved: false, isPurged: end?.isPurged };
   }
-  const entry = await findEntry({ ...record, createTime: created }, signal).catch(() => undefined);
-  // The history can end with a death after which the job ran again.
-  const known = stored instanceof ApiError ? entry?.package : stored.package;
-  if (entry && entry.package.state === known?.state) {
-    const item = known.lastFailure ? { ...entry.package, lastFailure: known.lastFailure } : entry.package;
-    return { item, recorded: entry.attempts, isRemoved: true };
-  }
+  const known = stored instanceof ApiError ? undefined : stored.package;
+  const recorded = await readRecorded({ ...record, createTime: created }, known, signal);
+  if (recorded) return recorded;
   if (stored instanceof ApiError) throw stored;
   return { item: stored.package, isRemoved: true };
+}
+
+/**
+ * Reads a removed package from the history, unless that contradicts what the queue still knows of it.
+ * @type {(job: Identity, known: Package | undefined, signal: AbortSignal) => Promise<Found | undefined>}
+ */
+async function readRecorded(job, known, signal) {
+  const first = await findEntry(job, signal).catch(() => undefined);
+  if (!first) return undefined;
+  const { entry, isFinal, isPurged } = param("record")
+    ? { entry: first, isFinal: !first.package.movedTo, isPurged: false }
+    : await followMoves(first, signal);
+  // The queue remembers a dead job that was purged by its id as cancelled.
+  const states = [first.package.state, entry.package.state, isPurged && "CANCELLED"];
+  if (known && !states.includes(known.state)) return undefined;
+  const item = { ...entry.package, ...(isPurged && { state: "DEAD" }) };
+  if (!isFinal && known?.lastFailure) item.lastFailure = known.lastFailure;
+  const original = entry === first ? undefined : first.package;
+  const { attempts: recorded, resubmission } = entry;
+  return { item, original, resubmission, recorded, isRemoved: true, isPurged, isFinal };
+}
+
+/** @param {Found} found */
+function removalNotice({ recorded, isPurged, isFinal }) {
+  const source = recorded && "This is its entry in the node's history.";
+  if (isPurged) return ui.notice("neutral", "This job died and was purged", "It can no longer be retried.", source);
+  const caveat = recorded && !isFinal && "The history does not show how the job ended. It may have run since.";
+  return ui.notice("neutral", "The queue no longer stores this package", source, caveat);
 }
 
 /**
@@ -366,12 +395,8 @@ const attemptsText = ({ attempts, maxAttempts, labels }) =>
     ? `${labels["wharf.attempts"]}, before the job died`
     : `${attempts} of ${maxAttempts}`;
 
-/**
- * `movedTo` is `queue/id`, and both parts can contain slashes. The copy's id begins like the original's.
- * @param {Package} item
- */
-function movedLink({ id, movedTo }) {
-  const parts = movedTo.split("/");
-  const split = [2, 1].find((length) => parts.slice(length).join("/").startsWith(id.slice(0, 50)));
-  return split ? ui.placeLink(parts.slice(0, split).join("/"), parts.slice(split).join("/")) : movedTo;
+/** @param {Package} item */
+function movedLink(item) {
+  const place = movedPlace(item);
+  return place ? ui.placeLink(place.queue, place.id) : item.movedTo;
 }

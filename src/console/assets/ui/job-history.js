@@ -11,7 +11,7 @@ import { codeBlock, withCode } from "./widgets.js";
 /**
  * @import { Child } from "../core/dom.js"
  * @import { Place } from "../core/history.js"
- * @import { Identity, Package, Run } from "../core/types.js"
+ * @import { Identity, Package, Resubmission, Run } from "../core/types.js"
  * @typedef {{ item: Package, original?: Identity }} Shown
  */
 
@@ -85,6 +85,16 @@ export function jobHistory(queue, shown) {
   }
 
   /**
+   * How to submit the job again. Its first record in the same queue is preferred, because a dead letter and the copy
+   * that returns from it have lost some options.
+   * @param {Resubmission | undefined} own That of the record which the page shows.
+   */
+  function resubmission(own) {
+    const recorded = jobs().flatMap((job) => job.resubmission ?? []);
+    return recorded.find((each) => !own || each.package.queue === own.package.queue) ?? own;
+  }
+
+  /**
    * Says what the runs lack, and why.
    * @param {string | undefined} otherProblem An error of the timeline's other sources.
    * @returns {Child}
@@ -107,7 +117,7 @@ export function jobHistory(queue, shown) {
     ];
   }
 
-  return { runs, payload, notes, source, isLoading: () => resource.isLoading };
+  return { runs, payload, resubmission, notes, source, isLoading: () => resource.isLoading };
 }
 
 /**
@@ -118,8 +128,10 @@ function placesOf(shown) {
   if (!shown?.item.createTime) return [];
   const { item, original } = shown;
   const own = { queue: item.queue, id: item.id, createTime: item.createTime };
-  if (original)
-    return original.queue && (original.queue !== own.queue || original.id !== own.id) ? [original, own] : [own];
+  if (original) {
+    const { queue, id, createTime } = original;
+    return queue && (queue !== own.queue || id !== own.id) ? [{ queue, id, createTime }, own] : [own];
+  }
   // A dead letter that is no longer stored names its origin only in its labels.
   const { "wharf.attempts": isLetter, "wharf.origin-queue": queue, "wharf.origin-id": id } = item.labels;
   return isLetter && queue && id ? [{ ...own, queue, id, movedTo: `${own.queue}/${own.id}` }, own] : [own];
