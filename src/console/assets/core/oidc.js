@@ -49,8 +49,6 @@ export function claimsOf(token) {
  */
 export async function listProviders(signal) {
   const response = await fetch("v1/sign-in", { signal });
-  // During an upgrade, a load balancer can send this to a node of an older release.
-  if (response.status === 404) return [];
   if (!response.ok) throw new Error(`HTTP ${response.status}`);
   return (await response.json()).providers;
 }

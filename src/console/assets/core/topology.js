@@ -33,8 +33,7 @@ export async function loadTopology(filter, signal) {
   const [first, routes, listed, alerts, sources, deepest] = await Promise.all([
     listSchedules({ pageSize: SCHEDULE_PAGE_SIZE }),
     call("RouteService/ListRoutes", { staleOk: true }, { signal }),
-    // An older node lacks this RPC.
-    call("CapacityService/ListRoutePolicies", { staleOk: true }, { signal }).catch(() => undefined),
+    call("CapacityService/ListRoutePolicies", { staleOk: true }, { signal }),
     call("AlertService/ListAlerts", { staleOk: true }, { signal }),
     search({ withDeadLetterQueue: true }),
     search({ order: "DEPTH", descending: true }),
@@ -51,8 +50,8 @@ export async function loadTopology(filter, signal) {
   const schedules = new Map([...loaded, ...named].map((schedule) => [schedule.name, schedule]));
   const queues = new Map([...sources.queues, ...matching, ...deepest.queues].map((queue) => [queue.name, queue]));
   const isPartial = hasMore || Boolean(pageToken || routes.nextPageToken || alerts.nextPageToken);
-  const policies = new Map(listed?.policies.map((policy) => [policy.name, policy]));
-  const unlisted = listed && { required: false, missed: "0" };
+  const policies = new Map(listed.policies.map((policy) => [policy.name, policy]));
+  const unlisted = { required: false, missed: "0" };
   const withPolicies = routes.routes.map((route) => ({ ...route, ...(policies.get(route.name) ?? unlisted) }));
   return { ...connect([...schedules.values()], withPolicies, queues, alerts.alerts), isPartial };
 }
