@@ -223,7 +223,7 @@ test("a package is found by id, with its attempts, traceback and result, and can
   await cluster.change("WorkerService/CompletePackage", { completion: { ...lease, result: base64("delivered") } });
   await tab.see("delivered", tab.card("Result"));
   await steps("Submitted,Failed,Failed,Completed");
-  assert.ok(await tab.card("Timeline").getByText("in connect").isVisible(), "the disclosure stays open");
+  assert.ok(await tab.card("Timeline").getByText("timeout in connect").isVisible(), "the disclosure stays open");
 
   await cluster.change("PackageService/PurgePackages", { queue: "mail" });
   await until(async () => {
