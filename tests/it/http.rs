@@ -105,7 +105,12 @@ async fn start(nodes: u64) -> TestContext {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_documented_rpc_is_served_and_forwarded() {
-    let ctx = start(3).await;
+    // curl does not repeat a call, so the leader must not change when the machine is busy.
+    let configure = std::sync::Arc::new(|config: &mut wharf::config::Config| {
+        (config.raft.election_min, config.raft.election_max) =
+            (std::time::Duration::from_secs(10), std::time::Duration::from_secs(12));
+    });
+    let ctx = TestContext::with(Options { configure, ..Options::new(binary()) }).await;
     let curl = Curl::at(&ctx, ctx.cluster.follower().await.unwrap());
     let created = curl.rpc(
         "QueueService/CreateQueue",

@@ -126,7 +126,7 @@ async fn an_action_never_affects_more_than_was_selected() {
     let purge = format!("wharf purge jobs --state ready --max-revision {} --yes", preview["revision"]);
     assert_eq!(ctx.sh(&purge).await.ok(), "2");
     assert_eq!(ctx.client.change_packages(&counted.filter, &Action::Purge).await.unwrap().count, 1);
-    assert_eq!(ids(&ctx, "jobs --kind ''").await, "new");
+    assert_eq!(ids(&ctx, "jobs").await, "new");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -48,6 +48,10 @@ pub enum Why {
         worker: Arc<str>,
         until: Wall,
     },
+    /// It is leased to a worker whose slots are all held by handlers that have outlived their timeout.
+    WithStuckWorker {
+        worker: Arc<str>,
+    },
     /// A worker has prefetched it, behind `before` other packages.
     Prefetched {
         worker: Arc<str>,
@@ -201,7 +205,11 @@ impl Machine {
     }
 
     fn why_leased(&self, package: &Package, until: Wall) -> Why {
-        let worker = self.state.sessions.at(package.session).worker.clone();
+        let session = self.state.sessions.at(package.session);
+        let worker = session.worker.clone();
+        if session.stuck {
+            return Why::WithStuckWorker { worker };
+        }
         if package.is_running() {
             return Why::InHand { worker, until };
         }

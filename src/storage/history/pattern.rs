@@ -27,16 +27,33 @@ impl<'a> Pattern<'a> {
             return false;
         }
         self.fields.is_empty()
-            || serde_json::from_slice(payload).is_ok_and(|mut json| {
+            || str::from_utf8(payload).ok().and_then(parse).is_some_and(|mut json| {
                 parse_strings(&mut json, 0);
+                name_celery_arguments(&mut json);
                 self.fields.iter().all(|(path, wanted)| has_at_any_depth(&json, path, wanted))
             })
     }
 }
 
+/// Python's `NaN` and `Infinity`, which payloads may have, are read as empty arrays and so equal nothing.
+fn parse(text: &str) -> Option<Value> {
+    let standard = || text.replace("NaN", "[]").replace("-Infinity", "[]").replace("Infinity", "[]");
+    serde_json::from_str(text).or_else(|_| serde_json::from_str(&standard())).ok()
+}
+
+/// The body of a Celery task is the array `[args, kwargs, options]`.
+fn name_celery_arguments(json: &mut Value) {
+    if let Some(body) = json.get_mut("body")
+        && let Some([args @ Value::Array(_), kwargs @ Value::Object(_), _]) = body.as_array().map(Vec::as_slice)
+    {
+        let named = serde_json::json!({"args": args, "kwargs": kwargs});
+        body.as_array_mut().expect("an array").push(named);
+    }
+}
+
 /// Replaces each string that holds a JSON object or array, as the body of a Celery task does.
 fn parse_strings(json: &mut Value, depth: usize) {
-    if let Some(Ok(parsed)) = json.as_str().filter(|text| text.starts_with(['{', '['])).map(serde_json::from_str) {
+    if let Some(parsed) = json.as_str().filter(|text| text.starts_with(['{', '['])).and_then(parse) {
         *json = parsed;
     }
     match json {
@@ -105,6 +122,8 @@ mod tests {
             ("customer=4142", r#"{"order": {"customer": "4142"}}"#),
             ("customer=4142", r#"[{"customer": [1, 4142]}]"#),
             ("customer=4142", r#"{"body": "[[], {\"customer\": 4142}, {}]"}"#),
+            ("args.0=7,kwargs.customer=4142", r#"{"body": "[[7], {\"customer\": 4142, \"x\": NaN}, {}]"}"#),
+            ("customer=4142", r#"{"customer": 4142, "range": [-Infinity, Infinity]}"#),
             ("order.lines.sku=a", r#"{"kwargs": {"order": {"lines": [{"sku": "b"}, {"sku": "a"}]}}}"#),
             ("user.id=7,paid=true,note=null", r#"{"user.id": 7, "paid": true, "note": null}"#),
             ("args.1=Jörg", r#"{"args": [4142, "J\u00f6rg"]}"#),

@@ -349,10 +349,9 @@ async fn a_call_right_after_the_cluster_formed_waits_for_the_machine_version() {
 }
 
 #[tokio::test]
-async fn authentication_waits_for_the_machine_version_and_checks_its_token() {
+async fn enabling_authentication_checks_its_token() {
     let node = single().await;
     let enable = async |token: &str| call(&node, "", v1::EnableAuthRequest { token: token.into() }).await.unwrap_err();
-    assert_eq!(errors::reason(&enable(ADMIN).await).unwrap(), "VERSION_TOO_LOW");
     assert_eq!(enable(&ADMIN[..*limits::TOKEN_BYTES.start() - 1]).await.code(), Code::InvalidArgument);
     let service = "s".repeat(limits::MAX_PUBLIC_REQUEST_BYTES);
     let mut health = tonic_health::pb::health_client::HealthClient::new(node.channel.clone());

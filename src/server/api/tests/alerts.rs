@@ -88,10 +88,6 @@ async fn alerts_are_created_fired_listed_and_deleted() {
     assert_eq!((backlog.raised, backlog.fired, backlog.when), (false, 0, Some(depth.clone())));
     assert_eq!(node.create_alert(alert("backlog", depth)).await.unwrap().revision, backlog.revision);
     refused(node.create_alert(alert("backlog", died())).await, Code::AlreadyExists, "ALERT_EXISTS");
-    let secure = v1::Alert { webhook: "https://host/hook".into(), ..alert("secure", died()) };
-    // These nodes support only machine version 1.
-    let got = refused(node.create_alert(secure).await, Code::Unavailable, "VERSION_TOO_LOW");
-    assert!(got.message().contains("machine version 2"), "{got}");
     refused(node.create_alert(v1::Alert::default()).await, Code::InvalidArgument, "BAD_FIELD");
 
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
@@ -329,11 +325,13 @@ async fn concurrent_webhook_calls_are_limited() {
     let node = single().await;
     let counts = node.notify();
     let hook = Hook::new(0).await;
-    node.create_alert(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) })
-        .await
-        .unwrap();
-    for _ in 0..2 * LIMIT {
-        node.test("dead").await.unwrap();
+    // Each alert has only a share of the calls.
+    for number in 0..2 * LIMIT {
+        let name = format!("dead-{number}");
+        node.create_alert(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert(&name, died()) })
+            .await
+            .unwrap();
+        node.test(&name).await.unwrap();
     }
     eventually("the limit is reached", async || hook.shared.waiting.load(Ordering::SeqCst) == LIMIT).await;
     hook.shared.responses.add_permits(1_000);

@@ -407,7 +407,10 @@ async fn a_call_beyond_the_stream_limit_waits_for_a_free_stream() {
     };
     let one = waits("a");
     let others: Vec<_> = (1..LIMIT).map(|_| waits("b")).collect();
-    eventually("a connection full of calls", async || node.dispatch.waiters() == LIMIT).await;
+    // An unoptimized build on a busy machine needs long for so many calls.
+    for part in 1..=8 {
+        eventually("a connection full of calls", async || node.dispatch.waiters() >= LIMIT * part / 8).await;
+    }
     let mut packages = node.packages.clone();
     let get = v1::GetPackageRequest { queue: "jobs".into(), id: "b".into(), ..Default::default() };
     let mut late = tokio::spawn(async move { packages.get_package(get).await });

@@ -75,7 +75,8 @@ impl Rpc for v1::SearchHistoryRequest {
         let token = tokens.decode(&self.page_token, &mut problems).unwrap_or_default();
         let (query, filter) = conditions(self, problems)?;
 
-        let first = if filter == Filter::default() { Position::Recorded(None) } else { Position::Stored(None) };
+        let is_listing = filter == Filter::default() && self.id.is_empty();
+        let first = if is_listing { Position::Recorded(None) } else { Position::Stored(None) };
         let (from, resumed) = Position::parse(&token).unwrap_or(("", first));
         let mut search = Search { core, call, query, filter, response: Default::default(), bytes: 0 };
         let queues = if self.all_queues { search.queues().await? } else { vec![search.query.queue.clone()] };

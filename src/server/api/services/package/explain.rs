@@ -211,6 +211,11 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             format!("worker `{worker}` is running the package; its lease expires at {} unless extended", time(*until)),
             "wait, or cancel the package to stop the worker".to_owned(),
         ),
+        Why::WithStuckWorker { worker } => (
+            Code::Stuck,
+            format!("worker `{worker}` holds the package, and is stuck: its handlers have outlived their timeout"),
+            "restart the worker; cancelling the package does not stop a handler that hangs".to_owned(),
+        ),
         Why::Prefetched { worker, before } => (
             Code::Prefetched,
             format!("worker `{worker}` has prefetched the package, behind {}", count(*before, "other package")),
