@@ -6,6 +6,7 @@ import logging.handlers
 import subprocess
 import sys
 import textwrap
+import weakref
 from contextvars import copy_context
 from unittest.mock import Mock
 
@@ -19,7 +20,7 @@ from wharf._worker.delivery import AsyncDelivery
 from wharf._worker.executor import DefaultExecutor
 from wharf._worker.handlers import Handlers
 from wharf._worker.reply import Reply
-from wharf._worker.run_log import RunLog
+from wharf._worker.run_log import MAX_LOG_BYTES, RunLog
 
 
 class Job:
@@ -152,7 +153,6 @@ async def say_to_job_log(line):
         say,
         say_in_callback,
         say_to_job_log,
-        pytest.param(lambda line: asyncio.create_task(say(line)), id="task"),
         pytest.param(lambda line: asyncio.to_thread(print, line), id="thread"),
     ],
 )
@@ -160,8 +160,9 @@ def test_the_job_that_starts_a_background_task_does_not_get_its_lines(run_jobs, 
     requests, served, tasks = asyncio.Queue(), asyncio.Event(), []
 
     async def background():
-        await serve(await requests.get())
-        served.set()
+        while True:
+            await serve(await requests.get())
+            served.set()
 
     async def first(_):
         print("a")
@@ -193,6 +194,82 @@ def test_a_job_gets_the_lines_of_the_tasks_that_it_awaits(run_jobs):
         await asyncio.to_thread(asyncio.run, say("loop"))
 
     assert run_jobs(handle) == [["task", "gather", "group", "wait", "shield", "as_completed", "thread", "loop"]]
+
+
+@pytest.mark.parametrize("is_eager", [False, True])
+def test_a_job_gets_the_lines_of_tasks_that_end_before_it_in_order(run_jobs, is_eager):
+    async def twice(name):
+        print(f"{name}1")
+        await asyncio.sleep(0)
+        print(f"{name}2", file=wharf.job_log)
+
+    async def handle(_):
+        print("first")
+        a, b = [asyncio.Task(twice(name), loop=asyncio.get_running_loop(), eager_start=is_eager) for name in "ab"]
+        await a
+        await b
+        print("last")
+
+    assert run_jobs(handle) == [["first", "a1", "b1", "a2", "b2", "last"]]
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_job_gets_the_lines_of_the_consumers_that_it_cancels(run_jobs, waits):
+    async def consume(items):
+        while True:
+            await asyncio.to_thread(print, await items.get())
+            items.task_done()
+
+    async def handle(_):
+        items = asyncio.Queue()
+        consumers = [asyncio.create_task(consume(items)) for _ in range(2)]
+        for item in "abc":
+            items.put_nowait(item)
+            await items.join()
+        for each in consumers:
+            each.cancel()
+        if waits:
+            await asyncio.gather(*consumers, return_exceptions=True)
+
+    assert run_jobs(handle) == [["a", "b", "c"]]
+
+
+def test_a_background_task_does_not_displace_the_jobs_lines(run_jobs):
+    tasks = []
+
+    async def background():
+        print("noise\n" * MAX_LOG_BYTES)
+        await asyncio.Event().wait()
+
+    async def handle(_):
+        print("own")
+        await asyncio.create_task(say("task"))
+        tasks.append(asyncio.create_task(background()))
+        await asyncio.sleep(0)
+
+    assert run_jobs(handle) == [["own", "task"]]
+
+
+def test_many_tasks_share_the_limit_and_are_not_retained(run_jobs):
+    alive = weakref.WeakSet()
+
+    async def handle(_):
+        for number in range(1000):
+            alive.add(task := asyncio.create_task(say(f"{number:063}")))
+            await task
+        assert len(alive) < 10
+
+    assert run_jobs(handle) == [[f"{number:063}" for number in range(1000 - MAX_LOG_BYTES // 64, 1000)]]
+
+
+def test_no_line_is_kept_from_before_those_that_a_task_has_lost(run_jobs):
+    line = "x" * 99
+
+    async def handle(_):
+        print("early")
+        await asyncio.create_task(say("\n".join([line] * 100)))
+
+    assert run_jobs(handle) == [[line] * (MAX_LOG_BYTES // 100)]
 
 
 def test_a_job_gets_the_lines_of_its_steps_and_branches_without_awaiting_them(run_jobs):

@@ -2,6 +2,7 @@
 
 import io
 import logging
+import re
 import subprocess
 import sys
 import textwrap
@@ -80,10 +81,13 @@ def test_a_logger_that_prints_nothing_can_write_to_the_jobs_log(capfd):
     assert capfd.readouterr() == ("", "")
 
 
-def test_a_long_line_keeps_its_end_at_a_character_boundary():
-    text, dropped = run_with_log(lambda: print("first\n", "€" * 5000, sep=""))
-    assert text == "€" * ((MAX_LOG_BYTES - 1) // 3) + "\n"
-    assert len(text.encode()) + dropped == len("first\n\n") + 15_000
+@pytest.mark.parametrize("size", [100, 20_000])
+def test_a_long_line_loses_its_middle_at_character_boundaries(size):
+    whole = f"before\nERROR {'€' * 5000} end\nafter\n"
+    text, dropped = run_with_log(lambda: [print(whole[at:][:size], end="") for at in range(0, len(whole), size)])
+    assert re.search("^ERROR €{680}…€{680,} end\nafter\n", text, re.MULTILINE)
+    assert size < len(whole) or text.startswith("before\n")
+    assert len(text.encode()) + dropped == len(whole.encode())
 
 
 @pytest.mark.parametrize("size", [7, 20_000])

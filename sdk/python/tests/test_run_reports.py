@@ -196,6 +196,44 @@ def test_a_pool_process_keeps_its_log_through_a_crash_or_timeout(node, client, q
         assert messages(runs(id)) == [[id]]
 
 
+ASYNC_TASKS = """
+    import asyncio, os, wharf
+
+    worker, background = wharf.Worker(pool=os.environ["POOL"]), []
+
+    async def say(line, seconds=0):
+        print(line)
+        await asyncio.sleep(seconds)
+
+    @worker.handler(os.environ["QUEUE"], timeout=3)
+    async def handle(package):
+        a, b = asyncio.create_task(say("a")), asyncio.create_task(say("b"))
+        await a
+        await b
+        if package.id == "hangs":
+            async with asyncio.TaskGroup() as group:
+                group.create_task(say("stuck", 3600))
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    await asyncio.sleep(0.5)  # The group cancels its task only after this.
+        background.append(asyncio.create_task(say("background", 3600)))
+        await asyncio.sleep(0)
+        print("end")
+
+    if __name__ == "__main__":
+        worker.run()
+"""
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_a_log_has_the_tasks_that_end_with_the_attempt(node, client, queue, program, runs, pool):
+    program(ASYNC_TASKS, node.addr, QUEUE=queue, POOL=pool)
+    assert client.submit(queue, id="returns").wait(SOON).state == "COMPLETED"
+    assert client.submit(queue, id="hangs").wait(SOON).last_failure.code == "timeout"
+    assert messages(runs("returns") + runs("hangs")) == [["a", "b", "end"], ["a", "b", "stuck"]]
+
+
 TASKS = """
 import logging, os, wharf
 app, log = wharf.App(), logging.getLogger(__name__)

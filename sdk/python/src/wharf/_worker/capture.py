@@ -7,9 +7,11 @@ until a queue asks for a log.
 The context alone is not proof, because something that several jobs share can print in the context of one of them. The
 output of these goes to no job:
 
-- An asyncio task that the handler is not awaiting, or a callback. It has the context of whichever job has created it.
+- An asyncio task that outlives the run, or a callback. It has the context of whichever job has created it.
 - A thread that runs in the context that it has inherited, such as that of a `QueueListener` that a job has started.
 - The `flush` of a logging handler, which writes the records that it has buffered for any job.
+
+Bytes written to a stream's `buffer` are not copied. The stream itself writes there, later, the text of any job.
 """
 
 import asyncio
@@ -22,12 +24,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any
+from typing import Any, Literal
 
-from .run_log import RunLog
+from .run_log import RunLog, Task
 
 current: ContextVar[RunLog | None] = ContextVar("wharf.log", default=None)
-_owner: ContextVar[asyncio.Task[Any] | None] = ContextVar("wharf.log_owner", default=None)
+_owner: ContextVar[Task | None] = ContextVar("wharf.log_owner", default=None)
 """The nearest task that is known to work only for the job."""
 _probe: ContextVar[bool] = ContextVar("wharf.log_probe")
 _thread = threading.local()
@@ -45,8 +47,8 @@ class JobLog(io.TextIOBase):
         return True
 
     def write(self, text: str, /) -> int:
-        if (log := current.get()) is not None and _is_jobs_own():
-            log.write(text)
+        if (log := current.get()) is not None:
+            _copy(text, log)
         return len(text)
 
 
@@ -63,46 +65,40 @@ def enter(log: RunLog | None) -> None:
 
 
 def claim_task() -> None:
-    """Declares that the current task works only for the job, and so do the tasks that it awaits."""
+    """Declares that the current task works only for the job, even if it outlives the run."""
     if current.get() is not None:
         _owner.set(asyncio.current_task())
 
 
 def for_thread[T](function: Callable[[], T]) -> Callable[[], T]:
-    """Wraps a call for an executor. If the caller's output goes to no job, neither does that of the call."""
-    if current.get() is None or not _is_background_task():
+    """Wraps a call for an executor, so that its output counts as that of the caller."""
+    if current.get() is None or (source := _source()) == "job":
         return function
 
     def call() -> T:
-        _thread.is_shared = True
+        _thread.source = source
         try:
             return function()
         finally:
-            _thread.is_shared = False
+            del _thread.source
 
     return call
 
 
-def _is_jobs_own() -> bool:
-    return not (_is_background_task() or _is_shared_thread() or _is_flushing())
+def _copy(text: str, log: RunLog) -> None:
+    if (source := _source()) != "callback" and not (_is_shared_thread() or _is_flushing()):
+        log.write(text, None if isinstance(source, str) else source)
 
 
-def _is_background_task() -> bool:
+def _source() -> Task | Literal["job", "callback"]:
+    """Returns the current task if it may serve other jobs too, which it can only on the handler's own event loop."""
     if (owner := _owner.get()) is None or asyncio._get_running_loop() is not owner.get_loop():
-        return False
-    if (task := asyncio.current_task()) is owner:
-        return False
-    graph = None if task is None else asyncio.capture_call_graph(task, limit=0)
-    return graph is None or not _is_awaited_by(owner, graph)
-
-
-def _is_awaited_by(owner: asyncio.Task[Any], graph: asyncio.FutureCallGraph) -> bool:
-    return any(each.future is owner or _is_awaited_by(owner, each) for each in graph.awaited_by)
+        return getattr(_thread, "source", "job")
+    task = asyncio.current_task()
+    return "job" if task is owner else task or "callback"
 
 
 def _is_shared_thread() -> bool:
-    if getattr(_thread, "is_shared", False):
-        return True
     if not sys.flags.thread_inherit_context:
         return False
     with _probe.set(True):  # Python has no function that returns the current context itself.
@@ -136,8 +132,8 @@ class _Write:
         token = current.set(None)  # The stream may pass the text on to another that is wrapped.
         try:
             written = self._original(text)
-            if isinstance(text, str) and _is_jobs_own():
-                log.write(text)
+            if isinstance(text, str):
+                _copy(text, log)
             return written
         finally:
             current.reset(token)

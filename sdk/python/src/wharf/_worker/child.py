@@ -75,9 +75,12 @@ class _ForwardedLog(RunLog):
         super().__init__()
         self._send, self._fence = send, fence
 
-    def add(self, data: bytes, dropped: int = 0) -> None:
+    def add(self, data: bytes, dropped: int = 0, task_id: int | None = None) -> None:
         if self.is_open:
-            self._send("log", (self._fence, data, dropped))
+            self._send("log", (self._fence, data, dropped, task_id))
+
+    def resolve(self, task_id: int, keep: bool) -> None:
+        self._send("log task", (self._fence, task_id, keep))
 
 
 class Child:

@@ -164,10 +164,10 @@ class Slot:
                         return settlement
                     if kind == "progress":
                         delivery._progress = value
-                    elif kind == "log":
-                        fence, data, dropped = value
+                    elif kind in ("log", "log task"):
+                        fence, *arguments = value
                         if fence == running.fence and delivery._log is not None:  # An earlier run's thread can be late.
-                            delivery._log.add(data, dropped)
+                            (delivery._log.add if kind == "log" else delivery._log.resolve)(*arguments)
                     elif kind == "backoff":
                         delivery._retry = Retry({"initial": value[0], "max": value[1], "multiplier": value[2]})
                     elif value[0] == SIGNALLED:

@@ -101,6 +101,8 @@ class Runtime:
         self._give_up_at = math.inf
         self._held: dict[int, Attempt] = {}
         """The attempts that stopping has cancelled. Their packages are released once their handlers have returned."""
+        self._timeouts: dict[Attempt, attempt.Settlement] = {}
+        """The failures that wait for the cancellation to reach a handler's asyncio tasks."""
         self.has_given_up = False
         """A cancelled handler did not return in time."""
         self.loop_ran_at = math.inf
@@ -268,12 +270,14 @@ class Runtime:
     def finish(self, running: Attempt, settlement: attempt.Outcome) -> None:
         with self._lock:
             del self._running[running.fence]
-            if self._held.pop(running.fence, None):
+            if is_held := self._held.pop(running.fence, None) is not None:
                 settlement = _RELEASE
-            elif running.cancelled_at != math.inf:
-                return
-            if settlement[0] == _frames.PAUSE and not running.handler.batching:
+            is_discarded = running.cancelled_at != math.inf and not is_held
+            if not is_discarded and settlement[0] == _frames.PAUSE and not running.handler.batching:
                 self._pauses.request(running.delivery._message)
+        if is_discarded:
+            self._check_timeout(running)
+            return
         if running.handler.batching or isinstance(settlement, list):
             self._settle_batch(running, settlement)
             return
@@ -532,8 +536,26 @@ class Runtime:
         self._fail_requests(fence, reason)
         return running
 
+    def _timed_out(self, running: Attempt, timeout: float) -> None:
+        """A log keeps the lines of cancelled asyncio tasks, but the cancellation has yet to reach the handler's.
+
+        If such tasks have printed, the failure waits until they or the handler end, or the grace period does.
+        """
+        message = f"the handler timed out after {timeout:g}s"
+        self._timeouts[running] = attempt.failure(running.handler, running.delivery, "timeout", message)
+        self._check_timeout(running)
+
+    def _check_timeout(self, running: Attempt) -> None:
+        output, waited = running.delivery._log, monotonic() - running.cancelled_at
+        is_waiting = output is not None and output.has_running_tasks() and running.fence in self._running
+        is_due = not is_waiting or waited > CANCEL_GRACE_SECONDS or self._aborted
+        if is_due and (failure := self._timeouts.pop(running, None)):
+            self._settle_cancelled(running, failure, running.handler.timeout or 0)
+
     def _check_attempts(self) -> None:
         now = monotonic()
+        for running in list(self._timeouts):
+            self._check_timeout(running)
         unavailable = sum(now - since > OCCUPIED_SECONDS for since in list(self._unavailable_since))
         if self.endings.is_full():
             unavailable += self._settings.concurrency
@@ -550,10 +572,7 @@ class Runtime:
                 long_running[running.session] += 1
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
-                failure = attempt.failure(
-                    running.handler, running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
-                )
-                self._settle_cancelled(running, failure, timeout)
+                self._timed_out(running, timeout)
         self._check_stuck(attempts, now)
         body = json.dumps(list(long_running.items())).encode()
         self._send(_frames.pack(_frames.ALIVE, count=unavailable, value=self._is_stuck, body=body))
@@ -591,6 +610,8 @@ class Runtime:
             self._give_up()
 
     def _give_up(self) -> None:
+        for running in list(self._timeouts):
+            self._check_timeout(running)
         with self._lock:
             held, self._held, self._give_up_at = self._held, {}, math.inf
         self.has_given_up = bool(held)
