@@ -63,6 +63,6 @@ def test_a_task_gets_what_it_writes_to_the_log_file(app, worker, client, tasks, 
 def test_a_killed_process_sends_no_log(app, worker, client, tasks):
     worker(app, pool="prefork")
     id = app.send_task("crash").id
-    until(lambda: client.search_history(tasks, id=id).entries, "the record")
-    [job] = client.rpc(proto.GetJobHistoryRequest(queue=tasks, id=id), proto.GetJobHistoryResponse).jobs
+    request = proto.GetJobHistoryRequest(queue=tasks, id=id)
+    [job] = until(lambda: [job for job in client.rpc(request, proto.GetJobHistoryResponse).jobs if job.runs], "the run")
     assert [run.log_omission for run in job.runs] == [proto.JobRun(log_omission="NOT_CAPTURED").log_omission]
