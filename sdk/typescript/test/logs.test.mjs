@@ -108,7 +108,7 @@ test("the tail drops whole lines, and counts bytes", () => {
   const filling = "é".repeat(2_032) + "x"; // half of the limit, with the time and the level
   assert.equal(tailOf("first", filling, filling).bytes, LOG_BYTES);
   assert.equal(withoutTimes(tailOf(filling, `${filling}x`)), `INFO ${filling}x\n`);
-  assert.equal(withoutTimes(tailOf("x".repeat(LOG_BYTES), "last")), "INFO last\n");
+  assert.equal(withoutTimes(tailOf("x".repeat(LOG_BYTES - 31), "last")), "INFO last\n");
 });
 
 test("a long message loses only its first lines", () => {
@@ -144,11 +144,14 @@ test("a long stack keeps its first frames, its causes and what follows it", () =
   );
 });
 
-test("the tail cuts a long line between characters", () => {
+test("a long line loses its middle, at character boundaries", () => {
   for (const character of ["x", "é", "€", "😀"]) {
     for (const padding of ["", "y", "yy", "yyy"]) {
-      const kept = Math.floor((LOG_BYTES - 1 - padding.length) / Buffer.byteLength(character));
-      assert.equal(tailOf("first\n", character.repeat(10_000) + padding).log, `${character.repeat(kept)}${padding}\n`);
+      const within = (bytes) => character.repeat(Math.floor((bytes - padding.length) / Buffer.byteLength(character)));
+      assert.equal(
+        withoutTimes(tailOf("first", padding + character.repeat(10_000) + padding, "last")),
+        `INFO first\nINFO ${padding}${within(2_048 - 30)}…${within(2_048 - 1)}${padding}\nINFO last\n`,
+      );
     }
   }
 });

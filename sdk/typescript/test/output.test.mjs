@@ -2,6 +2,9 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { mkdtempDisposableSync, readFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { LogTail } from "../dist/worker/log-tail.js";
 import { sharedNode, until } from "./support/fixtures.mjs";
@@ -67,6 +70,11 @@ for (const [name, [setup, print, line = plain]] of Object.entries({
     PINO_PRINT,
     pinoLine,
   ],
+  "bound callbacks that other jobs call": [
+    `const { AsyncResource } = require("node:async_hooks"), waiting = [];
+    const flush = () => waiting.splice(0).forEach((callback) => callback())`,
+    "(text) => (waiting.push(AsyncResource.bind(() => console.log(text))), queueMicrotask(flush))",
+  ],
 })) {
   test(`concurrent jobs have exactly their own lines with ${name}`, async (t) => {
     const { child, jobs } = await printConcurrently(t, setup, print);
@@ -79,6 +87,25 @@ test("standard error is captured, and stays on standard error", async (t) => {
   const { child, jobs } = await printConcurrently(t, "", "(text) => console.error(text)");
   assert.deepEqual([child.events, child.logs.trim().split("\n").sort()], [[], allLines(plain)]);
   await assertLogs(jobs, plain);
+});
+
+// With a `File` transport, winston would hold the lines back and write them from an I/O callback.
+test("winston's Stream transports lose no line of a burst", async (t) => {
+  const directory = mkdtempDisposableSync(join(tmpdir(), "wharf-winston-"));
+  t.after(() => directory.remove());
+  const filename = join(directory.path, "app.log");
+  const setup = `
+    const { createLogger, format, transports } = require("winston");
+    const log = createLogger({
+      format: format.printf(({ message }) => message),
+      transports: [
+        new transports.Stream({ stream: require("node:fs").createWriteStream(${JSON.stringify(filename)}) }),
+        new transports.Stream({ stream: jobLogStream(), level: "warn" }),
+      ],
+    })`;
+  const print = `(text) => { for (let n = 0; n < 600; n++) log.info("x".repeat(200)); log.warn(text); }`;
+  await assertLogs((await printConcurrently(t, setup, print)).jobs, plain);
+  assert.deepEqual(readFileSync(filename, "utf8").match(/^[^x\n]+$/gm).sort(), allLines(plain));
 });
 
 test("a line of pkg.log is printed once and kept once", async (t) => {
@@ -110,9 +137,10 @@ test("a job's log has nothing from a worker that its handler runs", async (t) =>
 
 test("output without a line break is limited too", () => {
   const tail = new LogTail();
-  for (let count = 0; count < 100; count++) tail.write(Buffer.from("€".repeat(100)));
+  for (const part of ["ERROR ", ...Array(100).fill("€".repeat(100)), " end"]) tail.write(Buffer.from(part));
   const { log, droppedLogBytes } = tail.captured();
-  assert.deepEqual([Buffer.from(log).toString(), droppedLogBytes], ["€".repeat(2_730), 30_000 - 8_190]);
+  assert.match(Buffer.from(log).toString(), /^ERROR €{680}…€{680,2000} end$/);
+  assert.equal(log.length + droppedLogBytes, 30_010);
 });
 
 const storage = new AsyncLocalStorage();

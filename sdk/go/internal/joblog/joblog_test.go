@@ -10,7 +10,6 @@ import (
 	"testing"
 	"testing/slogtest"
 	"time"
-	"unicode/utf8"
 )
 
 var timestamps = regexp.MustCompile(`(?m)^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z `)
@@ -137,15 +136,13 @@ func TestALongRecordLosesOnlyItsFirstLines(t *testing.T) {
 	}
 }
 
-func TestALongLineKeepsItsEndFromACharacterBoundary(t *testing.T) {
+func TestALongLineLosesItsMiddleAtCharacterBoundaries(t *testing.T) {
 	var tail Tail
-	line := strings.Repeat("😀", MaxBytes) + "\n"
-	tail.add("a\n")
-	tail.add(line)
+	all := "before\nERROR " + strings.Repeat("😀", MaxBytes) + "\nafter\n"
+	tail.add(all)
 	log, dropped := tail.Close()
-	equal(t, len(log), MaxBytes-3)
-	equal(t, utf8.Valid(log), true)
-	equal(t, string(log), ("a\n" + line)[dropped:])
+	equal(t, string(log), "before\nERROR "+strings.Repeat("😀", 510)+"…"+strings.Repeat("😀", 511)+"\nafter\n")
+	equal(t, len(log)+int(dropped), len(all))
 }
 
 func TestConcurrentLinesStayWholeAndLateOnesAreIgnored(t *testing.T) {

@@ -9,6 +9,9 @@ import (
 // MaxBytes is how much of a log the cluster keeps.
 const MaxBytes = 8 << 10
 
+// keptBytes is how much remains of each end of a line that is too long. That leaves space for the lines around it.
+const keptBytes = MaxBytes / 4
+
 // Tail keeps the last MaxBytes of a log. The zero value is ready, and its methods are safe for concurrent use.
 type Tail struct {
 	mu      sync.Mutex
@@ -31,13 +34,13 @@ func (t *Tail) add(record string) {
 	}
 }
 
-// addLine appends a line, and drops the oldest ones that no longer fit. Of a line that is too long, it keeps the end.
+// addLine appends a line, and drops the oldest ones that no longer fit. A line that is too long loses its middle.
 func (t *Tail) addLine(line string) {
 	length := len(line)
 	if length > MaxBytes {
-		line = strings.ToValidUTF8(line[length-MaxBytes:], "")
+		line = strings.ToValidUTF8(line[:keptBytes]+"…"+line[length-keptBytes:], "")
 	}
-	for len(t.lines) > 0 && t.bytes+length > MaxBytes {
+	for len(t.lines) > 0 && t.bytes+len(line) > MaxBytes {
 		t.bytes -= len(t.lines[0])
 		t.dropped += uint64(len(t.lines[0]))
 		t.lines[0] = ""

@@ -8,6 +8,9 @@
  * Node.js runs the callbacks of a socket, a file or an interval in the context of the code that created it. That job
  * may only have been the first to need a connection that all jobs share, so such callbacks, and the work that they
  * start, belong to no job. A handler that awaits their result continues in its own context.
+ *
+ * A callback that a shared queue calls when another job's callback returns has that job's context. Nothing distinguishes
+ * that from a job calling its own function, so the application must bind the callback.
  */
 
 import { AsyncLocalStorage, AsyncResource, createHook, executionAsyncResource } from "node:async_hooks";
@@ -40,7 +43,8 @@ export function uncaptured<T>(body: () => T): T {
 /**
  * Returns a stream that adds to the log of whichever job writes to it, and prints nothing. Outside a job, it discards
  * the text. What a handler writes to `process.stdout` and `process.stderr` is captured anyway, so use this for a logger
- * that writes to a file or straight to a descriptor.
+ * that writes to a file or straight to a descriptor. The logger must write at once: winston holds lines back while its
+ * `File` transport is busy, so give it a `Stream` transport for the file too.
  *
  * @example
  * const log = pino({}, pino.multistream([pino.destination(1), jobLogStream()]));

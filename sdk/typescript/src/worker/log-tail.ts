@@ -8,6 +8,9 @@ import type { LogMethod } from "./logger";
 /** Debug messages are not kept. */
 const LEVELS: Partial<Record<LogMethod, string>> = { info: "INFO", log: "INFO", warn: "WARN", error: "ERROR" };
 const NEWLINE = 0x0a;
+const ELLIPSIS = Buffer.from("…");
+/** How much remains of each end of a line that is too long. That leaves space for the lines around it. */
+const KEPT_BYTES = MAX_LOG_BYTES / 4;
 
 export class LogTail {
   #kept: Buffer = Buffer.alloc(0);
@@ -21,8 +24,7 @@ export class LogTail {
   /** `bytes` can be part of a line, or several. */
   write(bytes: Uint8Array): void {
     this.#totalBytes += bytes.length;
-    // `endOf` needs one more byte than it keeps, to see whether those start a line.
-    this.#kept = endOf(Buffer.concat([this.#kept, bytes.subarray(-MAX_LOG_BYTES - 1)]));
+    this.#kept = endOf(Buffer.concat([this.#kept, bytes]));
   }
 
   captured(): CapturedLog {
@@ -30,15 +32,27 @@ export class LogTail {
   }
 }
 
-/** The whole lines within the last `MAX_LOG_BYTES`, or the whole characters if the last line is longer than that. */
+/** The last lines that fit in `MAX_LOG_BYTES`. A line that is longer than that loses its middle. */
 function endOf(log: Buffer): Buffer {
   if (log.length <= MAX_LOG_BYTES) return log;
-  const lines = log.subarray(log.indexOf(NEWLINE, -MAX_LOG_BYTES - 1) + 1);
-  if (lines.length > 0 && lines.length <= MAX_LOG_BYTES) return lines;
-  const bytes = log.subarray(-MAX_LOG_BYTES);
-  return bytes.subarray(bytes.findIndex((byte) => !isContinuation(byte)));
+  // Find the line that crosses the limit. Shortening it can free space for earlier lines.
+  const end = log.indexOf(NEWLINE, -MAX_LOG_BYTES - 1) + 1 || log.length;
+  const start = log.subarray(0, end - 1).lastIndexOf(NEWLINE) + 1;
+  const line = log.subarray(start, end);
+  if (line.length <= MAX_LOG_BYTES) return Buffer.from(log.subarray(end));
+  return endOf(Buffer.concat([log.subarray(0, start), withoutMiddle(line), log.subarray(end)]));
 }
 
-function isContinuation(byte: number): boolean {
-  return (byte & 0xc0) === 0x80;
+function withoutMiddle(line: Buffer): Buffer {
+  const head = line.subarray(0, KEPT_BYTES + 1);
+  const tail = line.subarray(-KEPT_BYTES);
+  return Buffer.concat([
+    head.subarray(0, head.findLastIndex(startsCharacter)),
+    ELLIPSIS,
+    tail.subarray(tail.findIndex(startsCharacter)),
+  ]);
+}
+
+function startsCharacter(byte: number): boolean {
+  return (byte & 0xc0) !== 0x80;
 }

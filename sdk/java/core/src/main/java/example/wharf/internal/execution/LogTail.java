@@ -13,6 +13,9 @@ final class LogTail {
     /** How much of a log the cluster keeps. */
     static final int MAX_BYTES = 8 << 10;
 
+    /** How much remains of each end of a line that is too long. That leaves space for the lines around it. */
+    private static final int KEPT_BYTES = MAX_BYTES / 4;
+
     private static final Pattern AFTER_NEWLINE = Pattern.compile("(?<=\n)");
 
     private final Deque<ByteString> lines = new ArrayDeque<>(0);
@@ -30,21 +33,32 @@ final class LogTail {
         }
     }
 
-    /** Appends a line, and drops the oldest ones that no longer fit. Of a line that is too long, it keeps the end. */
+    /** Appends a line, and drops the oldest ones that no longer fit. A line that is too long loses its middle. */
     private void addLine(String line) {
         byte[] encoded = line.getBytes(UTF_8);
-        while (!lines.isEmpty() && encoded.length > MAX_BYTES - bytes) {
+        ByteString kept = encoded.length > MAX_BYTES ? withoutMiddle(encoded) : ByteString.copyFrom(encoded);
+        while (kept.size() > MAX_BYTES - bytes) {
             int oldest = lines.remove().size();
             bytes -= oldest;
             dropped += oldest;
         }
-        int start = Math.max(encoded.length - MAX_BYTES, 0);
-        while (start < encoded.length && isContinuation(encoded[start])) {
-            start++;
+        lines.add(kept);
+        bytes += kept.size();
+        dropped += encoded.length - kept.size();
+    }
+
+    private static ByteString withoutMiddle(byte[] line) {
+        int from = KEPT_BYTES;
+        while (isContinuation(line[from])) {
+            from--;
         }
-        lines.add(ByteString.copyFrom(encoded, start, encoded.length - start));
-        bytes += encoded.length - start;
-        dropped += start;
+        int to = line.length - KEPT_BYTES;
+        while (isContinuation(line[to])) {
+            to++;
+        }
+        return ByteString.copyFrom(line, 0, from)
+                .concat(ByteString.copyFromUtf8("…"))
+                .concat(ByteString.copyFrom(line, to, line.length - to));
     }
 
     private static boolean isContinuation(byte utf8) {

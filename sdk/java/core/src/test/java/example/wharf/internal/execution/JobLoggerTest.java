@@ -166,11 +166,11 @@ class JobLoggerTest {
     }
 
     @Test
-    void aLongLineKeepsItsEndFromACharacterBoundary() {
-        tail.add("a\n");
-        tail.add("😀".repeat(3000) + "\n");
+    void aLongLineLosesItsMiddleAtCharacterBoundaries() {
+        tail.add("before\nERROR " + "😀".repeat(3000) + "\nafter\n");
         RunReport report = close();
-        assertThat(report.getLog().toStringUtf8()).isEqualTo("😀".repeat(2047) + "\n");
-        assertThat(report.getDroppedLogBytes()).isEqualTo(2 + 4 * (3000 - 2047));
+        assertThat(report.getLog().toStringUtf8())
+                .isEqualTo("before\nERROR " + "😀".repeat(510) + "…" + "😀".repeat(511) + "\nafter\n");
+        assertThat(report.getLog().size() + report.getDroppedLogBytes()).isEqualTo(20 + 4 * 3000);
     }
 }
