@@ -36,11 +36,22 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
+/// A sentence to append to an error if a file is not text, which an editor does not show.
+fn encoding_problem(bytes: &[u8]) -> String {
+    let offset = str::from_utf8(bytes).map_or_else(|error| Some(error.valid_up_to()), |text| text.find('\0'));
+    offset.map(|offset| format!(". It is not UTF-8 text at byte {}", offset + 1)).unwrap_or_default()
+}
+
 /// Reads one or more PEM certificates.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+    let bytes = read(path)?;
+    match CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(format!("{} contains no PEM certificate (`-----BEGIN CERTIFICATE-----`)", path.display())),
+        Ok(_) => Err(format!(
+            "{} contains no PEM certificate (`-----BEGIN CERTIFICATE-----`){}",
+            path.display(),
+            encoding_problem(&bytes)
+        )),
         // The parser's errors can quote the file, which may hold a key too.
         Err(_) => Err(format!("{} is not valid PEM; it may be truncated", path.display())),
     }
@@ -159,7 +170,9 @@ pub fn check_token(token: &str) -> Result<(), String> {
 
 /// Reads a token, ignoring whitespace around it.
 pub fn token_file(path: &Path) -> Result<String, String> {
-    let token = String::from_utf8_lossy(&read(path)?).trim().to_owned();
-    check_token(&token).map_err(|why| format!("{} contains no token: {why}", path.display()))?;
+    let bytes = read(path)?;
+    let token = String::from_utf8_lossy(&bytes).trim().to_owned();
+    check_token(&token)
+        .map_err(|why| format!("{} contains no token: {why}{}", path.display(), encoding_problem(&bytes)))?;
     Ok(token)
 }

@@ -56,8 +56,9 @@ async fn lines_are_normalized_and_keep_their_numbers() {
     assert_eq!(sh.run("wharf submit q --lines --raw --id-prefix b < rows").await.ok(), "b-1\nb-2\nb-3");
     assert_eq!(sh.run("wharf get q b-1 --payload | wc -c").await.ok(), "\u{feff}first\r".len().to_string());
 
-    sh.write("wide", "\u{feff}one\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    sh.rejects("wharf submit q --lines < wide", 1, &["line 1", "save it as UTF-8"]).await;
+    sh.write("wide", "\u{feff}один\nдва".encode_utf16().flat_map(u16::to_be_bytes).collect::<Vec<_>>());
+    sh.rejects("wharf submit q --lines < wide", 2, &["line 1: input is not valid UTF-8 at byte 1"]).await;
+    sh.rejects("wharf queue list --token-file wide", 2, &["not UTF-8 text at byte 1"]).await;
     assert_eq!(sh.run("wharf queue show q -o json").await.json()["stats"]["ready"], 5);
 }
 

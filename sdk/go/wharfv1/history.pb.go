@@ -431,7 +431,7 @@ type JobRun struct {
 	Attempt *Attempt `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The end of the log, as the worker sent it. Invalid UTF-8 is replaced.
 	Log string `protobuf:"bytes,2,opt,name=log,proto3" json:"log,omitempty"`
-	// Number of earlier bytes that were left out.
+	// Number of bytes that were left out.
 	DroppedLogBytes uint64 `protobuf:"varint,3,opt,name=dropped_log_bytes,json=droppedLogBytes,proto3" json:"dropped_log_bytes,omitempty"`
 	// Why there is no log.
 	LogOmission   Omission `protobuf:"varint,4,opt,name=log_omission,json=logOmission,proto3,enum=wharf.v1.Omission" json:"log_omission,omitempty"`

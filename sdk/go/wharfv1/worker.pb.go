@@ -716,7 +716,7 @@ type RunReport struct {
 	// If `Delivery.capture_log` is set: the lines that the handler logged during this run, as UTF-8. The server keeps the last
 	// 8 KiB. Empty means that the handler logged nothing, and unset that the worker did not capture its lines.
 	Log []byte `protobuf:"bytes,2,opt,name=log,proto3,oneof" json:"log,omitempty"`
-	// Number of earlier bytes that the worker left out of `log`.
+	// Number of bytes that the worker left out of `log`.
 	DroppedLogBytes uint64 `protobuf:"varint,3,opt,name=dropped_log_bytes,json=droppedLogBytes,proto3" json:"dropped_log_bytes,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache

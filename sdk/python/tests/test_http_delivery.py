@@ -359,7 +359,7 @@ def test_a_manifest_with_a_private_ca_and_rotating_secrets(node, client, queue, 
     app.listen()
     url = app.url.replace("http", "https")
     untrusting = work(queue, "--url", url, "--url-ca", tmp_path / "other/ca.crt")
-    untrusting.expect("its issuer is unknown")
+    untrusting.expect("unknown CA")
     untrusting.process.terminate()
     assert untrusting.wait() == 0
 

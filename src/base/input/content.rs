@@ -16,6 +16,9 @@ pub fn checked_json<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u8],
         return Ok(value);
     }
     let text = utf8(value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value))?;
+    if let Some(offset) = text.find('\0') {
+        return Err(format!("contains NUL at byte {}; save it as UTF-8", offset + 1));
+    }
     // An empty array is valid wherever these are, and in no other place. The padding keeps the columns.
     let standard = || text.replace("NaN", "[ ]").replace("-Infinity", "[       ]").replace("Infinity", "[      ]");
     parse(text.as_bytes()).or_else(|_| parse(standard().as_bytes())).map(|()| text.as_bytes())
@@ -39,7 +42,7 @@ pub fn checked_message<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u
 
 fn utf8(value: &[u8]) -> Result<&str, String> {
     str::from_utf8(value)
-        .map_err(|error| format!("is not valid UTF-8 at byte {}; save it as UTF-8", error.valid_up_to()))
+        .map_err(|error| format!("is not valid UTF-8 at byte {}; save it as UTF-8", error.valid_up_to() + 1))
 }
 
 #[cfg(test)]
@@ -50,7 +53,11 @@ mod tests {
     fn every_spelling_of_json_is_checked() {
         for json in ["application/json", "Application/JSON; charset=utf-8", "application/cloudevents+json"] {
             assert_eq!(checked_json("\u{feff}\"crème\"\r\n".as_bytes(), json), Ok("\"crème\"\r\n".as_bytes()));
-            for (value, why) in [(&b"\"cr\xe8me\""[..], "UTF-8 at byte 3"), (b"\xff\xfe1\0", "UTF-8 at byte 0")] {
+            for (value, why) in [
+                (&b"\"cr\xe8me\""[..], "UTF-8 at byte 4"),
+                (b"\xff\xfe1\0", "UTF-8 at byte 1"),
+                (b"1\0", "NUL at byte 2"),
+            ] {
                 assert!(checked_json(value, json).unwrap_err().contains(why), "{json}: {why}");
             }
         }

@@ -76,7 +76,11 @@ impl<R: BufRead> Lines<R> {
                 return Err(error(&format!("line is longer than the limit of {}", ByteSize::b(self.limit))));
             }
             if !self.raw {
-                decode(&self.name, self.number, &bytes)?;
+                decode(&self.name, self.number, &bytes).map_err(|error| match self.number {
+                    // In another encoding, a later line can be valid UTF-8 by chance.
+                    1 => Error::new(&self.name, None, format_args!("line 1: {}", error.message)),
+                    _ => error,
+                })?;
             }
             if self.raw || !bytes.trim_ascii().is_empty() {
                 return Ok(Some(Line { number: self.number, bytes }));

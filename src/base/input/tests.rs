@@ -100,7 +100,7 @@ fn lines_keep_their_numbers() {
     let raw = [(1, "\u{feff}a\r".into()), (2, " \r".into()), (3, String::new()), (4, " b ".into())];
     assert_eq!(read(input, true).unwrap(), raw);
     for (bytes, expected) in [
-        (&b"\xff\xfea\0\n\0"[..], "f, line 1: input is not valid UTF-8"),
+        (&b"\xff\xfea\0\n\0"[..], "f: line 1: input is not valid UTF-8"),
         (b"a\n\0b", "f, line 2: input contains NUL at byte 1"),
         (b"12345678\r\n123456789", "f, line 2: line is longer"),
         (b"a\rb\r", "f, line 1: lines end with CR"),

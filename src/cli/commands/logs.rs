@@ -67,12 +67,13 @@ impl Run {
     /// Users' lines are indented, so that they cannot pass for a heading.
     fn print(&self) -> std::io::Result<()> {
         let print = |prefix: &str, text: &str| {
+            let text = wharf_server::api::without_colours(text);
             text.lines().try_for_each(|line| output::line(format_args!("  {prefix}{}", line.replace('\t', "    "))))
         };
         let number = self.attempt.number.map(|number| format!(" {number}")).unwrap_or_default();
         output::line(format_args!("attempt{number}: {}", self.attempt.heading()))?;
         if self.dropped_log_bytes > 0 {
-            output::line(format_args!("({} earlier bytes were left out)", self.dropped_log_bytes))?;
+            output::line(format_args!("({} bytes were left out)", self.dropped_log_bytes))?;
         }
         let log = self.log.as_deref().unwrap_or_default();
         match history::reason(self.omission) {

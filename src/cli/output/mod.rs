@@ -149,9 +149,12 @@ pub fn note_lines(text: impl std::fmt::Display) {
     text.to_string().lines().for_each(note);
 }
 
-/// Quotes a word of a suggested command for the shell.
+/// Quotes a word of a suggested command for the shell. Control characters are written as `$'\n'`, because they are not printed.
 pub fn quoted(word: &str) -> String {
-    shlex::try_quote(word).map_or_else(|_| escape(word).into_owned(), Into::into)
+    match shlex::try_quote(word) {
+        Ok(quoted) if !word.chars().any(wharf_base::input::is_unprintable) => quoted.into(),
+        _ => format!("$'{}'", word.as_bytes().escape_ascii()),
+    }
 }
 
 /// A suggested command for one package, such as `wharf get jobs 'order 7'`.

@@ -15,19 +15,43 @@ pub struct RunLog(Option<Arc<Mutex<Tail>>>);
 #[derive(Debug, Default)]
 struct Tail {
     text: Vec<u8>,
+    /// The length of the line at the end of `text` that has not ended yet.
+    open_bytes: usize,
     dropped_bytes: u64,
 }
 
+/// How much remains of each end of a line that is too long. That leaves space for the lines around it.
+const KEPT_BYTES: usize = RUN_LOG_BYTES / 4;
+const CUT: &[u8] = "…".as_bytes();
+
 impl Tail {
-    /// Drops whole lines from the front. Of a last line that is too long, it keeps the end.
+    /// Appends a line, or a part of one. A line that does not fit loses its middle, because its start names the event.
+    fn push(&mut self, part: &[u8]) {
+        self.text.extend_from_slice(part);
+        self.open_bytes += part.len();
+        if self.open_bytes > RUN_LOG_BYTES {
+            let char_start = |at: usize| (at - 3..=at).rfind(|at| self.text[*at] & 0xc0 != 0x80).unwrap_or(at);
+            let end = self.text.len();
+            let middle = char_start(end - self.open_bytes + KEPT_BYTES)..char_start(end - KEPT_BYTES);
+            let removed = middle.len() - CUT.len();
+            self.text.splice(middle, CUT.iter().copied());
+            (self.open_bytes, self.dropped_bytes) = (self.open_bytes - removed, self.dropped_bytes + removed as u64);
+        }
+        if part.ends_with(b"\n") {
+            self.open_bytes = 0;
+        }
+        if self.text.len() > 2 * RUN_LOG_BYTES {
+            self.trim();
+        }
+    }
+
+    /// Drops whole lines from the front.
     fn trim(&mut self) {
         let excess = self.text.len().saturating_sub(RUN_LOG_BYTES);
         if excess == 0 {
             return;
         }
-        let starts = || excess..self.text.len();
-        let line = starts().find(|at| self.text[at - 1] == b'\n');
-        let start = line.or_else(|| starts().find(|at| self.text[*at] & 0xc0 != 0x80)).unwrap_or(excess);
+        let start = (excess..self.text.len()).find(|at| self.text[at - 1] == b'\n').unwrap_or(excess);
         self.text.drain(..start);
         self.dropped_bytes += start as u64;
     }
@@ -59,12 +83,8 @@ impl io::Write for RunLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(tail) = &self.0 {
             let mut tail = tail.lock();
-            for part in bytes.chunks(RUN_LOG_BYTES) {
-                tail.text.extend_from_slice(part);
-                if tail.text.len() > 2 * RUN_LOG_BYTES {
-                    tail.trim();
-                }
-            }
+            let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+            lines.flat_map(|line| line.chunks(RUN_LOG_BYTES)).for_each(|part| tail.push(part));
         }
         Ok(bytes.len())
     }
@@ -93,16 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn a_log_keeps_its_last_whole_lines_or_the_end_of_a_long_one() {
+    fn a_log_keeps_its_last_whole_lines_and_both_ends_of_a_long_one() {
         assert_eq!(reported(""), (String::new(), 0));
         let line = format!("{}\n", "x".repeat(99));
         assert_eq!(
             reported(&line.repeat(1000)),
             (line.repeat(RUN_LOG_BYTES / 100), 100 * (1000 - RUN_LOG_BYTES / 100))
         );
-        let long = format!("first\n{}\n", "€".repeat(RUN_LOG_BYTES * 2));
-        let kept = format!("{}\n", "€".repeat((RUN_LOG_BYTES - 1) / 3));
-        assert_eq!(reported(&long), (kept.clone(), long.len() - kept.len()));
+        let long = format!("first\nERROR {} end\nlast\n", "€".repeat(RUN_LOG_BYTES * 2));
+        let (kept, dropped) = reported(&long);
+        assert!(kept.starts_with("first\nERROR €") && kept.contains("€…€") && kept.ends_with("€ end\nlast\n"));
+        assert_eq!(kept.len() + dropped, long.len());
         assert_eq!(RunLog::new(false).report(Duration::ZERO), RunReport { duration_micros: 1, ..Default::default() });
     }
 }

@@ -44,7 +44,7 @@ mod text;
 use std::sync::Arc;
 
 #[doc(hidden)]
-pub use pattern::summary as error_summary;
+pub use pattern::{summary as error_summary, without_colours};
 use request::Core;
 pub use request::{Api, Mode};
 pub use services::backup::{restored_package, to_restore};

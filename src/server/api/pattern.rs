@@ -51,6 +51,9 @@ static ERROR_WORDS: LazyLock<Regex> = LazyLock::new(|| {
 });
 static HTTP_STATUS: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?-u) returned HTTP \d{3}$").expect("a valid regex"));
+static COLOUR: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\x1b\[[0-9;:]*m").expect("a valid regex"));
+static MARKUP: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"(?s)<style.*?</style>|<script.*?</script>|<[^>]*>").expect("a valid regex"));
 static NO_ERROR: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?i-u)\b(?:0 failed|no error|(?:error|failed)"?[:=] ?(?:null|<?nil|none|false|0)\b|error"?[:=] ?"")"#)
         .expect("a valid regex")
@@ -63,7 +66,24 @@ static NOISE: LazyLock<Regex> = LazyLock::new(|| {
 
 /// The line that names the error that was thrown, without its causes.
 pub fn summary(error: &str) -> Cow<'_, str> {
-    summarize(error, thrown_line)
+    match without_colours(error) {
+        Cow::Borrowed(error) => summarize(error, thrown_line),
+        Cow::Owned(error) => summarize(&error, thrown_line).into_owned().into(),
+    }
+}
+
+/// Removes the codes with which a program colours its output for a terminal.
+pub fn without_colours(text: &str) -> Cow<'_, str> {
+    COLOUR.replace_all(text, "")
+}
+
+/// A JSON or HTML response on one line, because its first line is the same for every error.
+fn flattened(body: &str) -> Option<String> {
+    match body.trim_start().chars().next()? {
+        '{' | '[' => Some(as_displayed(body)),
+        '<' => Some(as_displayed(&MARKUP.replace_all(body, " "))),
+        _ => None,
+    }
 }
 
 /// The line that `choose` picks. If that is only a heading, its details follow.
@@ -78,7 +98,7 @@ fn summarize<'a>(error: &'a str, choose: fn(&[&'a str]) -> &'a str) -> Cow<'a, s
     if let Some((first, body)) =
         error.split_once('\n').filter(|(first, _)| *first == line && HTTP_STATUS.is_match(first))
     {
-        return format!("{first}: {}", summarize(body, choose)).into();
+        return format!("{first}: {}", flattened(body).map_or_else(|| summarize(body, choose), Cow::from)).into();
     }
     // A progress meter redraws its line.
     let mut summary = Cow::from(line.rsplit('\r').next().unwrap_or(line));
@@ -410,6 +430,11 @@ fn push_mask(pattern: &mut String) {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_summary_has_no_colour_codes() {
+        assert_eq!(summary("starting\n\x1b[1;31mError: bad\x1b[0m\n"), "Error: bad");
+    }
+
     const TRACEBACK: &str = "Traceback (most recent call last):\n  File \"job.py\", line 1, in <module>\n    run()\n";
 
     /// Each case is the output before the line, the line, and the output after it.
@@ -504,7 +529,11 @@ mod tests {
     fn a_heading_is_followed_by_its_details() {
         for (error, expected) in [
             ("app returned HTTP 500\n{\"error\":\"no stock\"}", "app returned HTTP 500: {\"error\":\"no stock\"}"),
-            ("app returned HTTP 500\n<html>\n<p>Timed out</p>\n</html>", "app returned HTTP 500: <p>Timed out<#>"),
+            ("app returned HTTP 500\n<html>\n<p>Timed out</p>\n</html>", "app returned HTTP 500: Timed out"),
+            (
+                "app returned HTTP 500\n{\n  \"error\": \"no stock\"\n}",
+                "app returned HTTP 500: { \"error\": \"no stock\" }",
+            ),
             ("PrismaError: \nInvalid call:\n\nNot unique\n    at f (a:1)", "PrismaError: Invalid call: Not unique"),
             (&format!("{TRACEBACK}RpcError: ended with:\n\tUNAVAILABLE\n>"), "RpcError: ended with: UNAVAILABLE"),
             (

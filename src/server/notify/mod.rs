@@ -36,7 +36,7 @@ use wharf_machine::command::{CloseSession, Command, Complete, Completion, Fail, 
 use wharf_machine::effect::Delivery;
 
 pub(crate) use self::fetch::{fetch, get};
-pub use self::tls::Trust;
+pub use self::tls::{Error as TlsError, Trust};
 use crate::dispatch::{Message, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};

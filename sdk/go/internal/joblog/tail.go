@@ -51,7 +51,7 @@ func (t *Tail) addLine(line string) {
 	t.dropped += uint64(length - len(line))
 }
 
-// Close returns the log, which is never nil, and the number of earlier bytes that it lacks. Later lines are ignored.
+// Close returns the log, which is never nil, and the number of bytes that it lacks. Later lines are ignored.
 func (t *Tail) Close() (log []byte, dropped uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,7 +11,13 @@ const TRACE: &str = "wharf.trace";
 
 pub fn resubmission_of(view: &PackageView) -> Option<v1::Resubmission> {
     let options = crate::history::options(view.body.as_ref()?.profile(), &view.inputs);
-    Some(resubmission(&super::package(view, false), Some(&options)))
+    let mut copy = resubmission(&super::package(view, false), Some(&options));
+    // The history has only the priority that applied, which can be the queue's default.
+    copy.package.as_mut()?.priority = view.body.as_ref()?.priority().map(u32::from);
+    if view.run.as_ref().is_some_and(|run| run.for_handler().next().is_some()) {
+        copy.differences.push("The copy starts without the job's steps, signals and messages.".to_owned());
+    }
+    Some(copy)
 }
 
 /// `options` is None if they were not recorded.

@@ -164,12 +164,11 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
             None
         }
     };
-    let multiplier = backoff.multiplier.and_then(|multiplier| {
+    let multiplier = backoff.multiplier.map(|multiplier| {
         if !(1.0..=16.0).contains(&multiplier) {
             problems.bad(at, "backoff.multiplier", "must be 1 to 16");
-            return None;
         }
-        Some((multiplier * 1000.0).round() as u32)
+        (multiplier * 1000.0).round() as u32
     });
     let dead_letter_queue =
         (!dead_letter_queue.is_empty()).then(|| problems.queue(at, "dead_letter_queue", dead_letter_queue));

@@ -11,8 +11,8 @@ use tokio::time::timeout_at;
 use wharf_base::env::Env;
 use wharf_base::tls;
 use wharf_base::types::{Webhook, limits};
-use wharf_server::notify::Trust;
-use wharf_server::notify::http::{self as client, Endpoint};
+use wharf_server::notify::http::{self as client, ConnectError, Endpoint};
+use wharf_server::notify::{TlsError, Trust};
 
 use crate::output;
 
@@ -49,7 +49,7 @@ impl Transport {
 
     /// Opens a connection and closes it.
     pub async fn probe(&self) -> Result<(), String> {
-        self.0.connect().await.map(drop).map_err(|error| error.to_string())
+        self.0.connect().await.map(drop).map_err(explain)
     }
 
     pub async fn send(&self, request: Request<Bytes>, within: Duration) -> Result<Response, Error> {
@@ -64,10 +64,19 @@ impl Transport {
             Response::from_parts(head, body)
         };
         self.0.send(request, within, read).await.map_err(|error| match error {
-            client::Error::NotSent(why) => Error::Connect(why.to_string()),
+            client::Error::NotSent(why) => Error::Connect(explain(why)),
             client::Error::NoResponse(_) => Error::NoResponse(error),
             client::Error::Invalid(_) => Error::Invalid(error),
             client::Error::Timeout => Error::Timeout(within),
         })
+    }
+}
+
+fn explain(error: ConnectError) -> String {
+    match error {
+        ConnectError::Tls { addr, error: TlsError::Untrusted } => {
+            format!("cannot connect to {addr}: its certificate is from an unknown CA; name that CA with --url-ca")
+        }
+        error => error.to_string(),
     }
 }

@@ -190,7 +190,7 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         Why::Finished => {
             let text = match state {
                 State::Completed => "the package was completed",
-                State::Cancelled => "the package was cancelled",
+                State::Cancelled => "the package was cancelled or purged",
                 _ => "the package expired while it was waiting for a worker",
             };
             let remedy = format!("to run it again, submit it with another id; to inspect it: wharf get {package}");
