@@ -210,12 +210,138 @@ test("a queue can be created, and deleting it asks again if it has packages", as
   await tab.confirm("Create");
   await tab.heading("fresh");
   await tab.button("Delete queue").click();
+  await tab.button("Delete", tab.dialog).waitFor();
   await cluster.submit("fresh", ["late"]);
   await tab.button("Delete", tab.dialog).click();
   await tab.see("It has 1 unfinished package and 0 dead packages", tab.dialog);
+  await cluster.submit("fresh", ["later", "latest"]);
+  await tab.button("Delete with its packages").click();
+  await tab.see("It has 3 unfinished packages", tab.dialog);
   await tab.button("Delete with its packages").click();
   await tab.heading("Queues");
   await assert.rejects(cluster.queue("fresh"), /QUEUE_NOT_FOUND/);
+});
+
+test("deleting a queue warns of its dead letters, which then offer no retry", async () => {
+  await cluster.createQueue("letters");
+  await cluster.createQueue("origin", { deadLetterQueue: "letters" });
+  await cluster.submit("origin", ["job"]);
+  await cluster.submit("letters", [{ id: "dependent", after: [{ queue: "origin", id: "job" }] }]);
+  await cluster.fail("origin", ["broken"]);
+  await tab.go("/queues/origin/packages/job");
+  await tab.button("Retry").waitFor();
+  const letter = new URL(page.url()).hash.slice(1);
+  await tab.go("/queues/letters");
+  await tab.button("Delete queue").click();
+  for (const text of ["1 stranded package, which will be lost", "1 stranded package in all queues"])
+    await tab.see(text, tab.dialog);
+  await tab.go("/queues/origin");
+  await tab.button("Delete queue").click();
+  await tab.see("1 dead letter will have no queue to return to", tab.dialog);
+  await tab.assertPresentable();
+  await tab.confirm("Delete with its packages");
+  await tab.heading("Queues");
+  await tab.go(letter);
+  await tab.see("Its origin queue origin no longer exists");
+  await tab.button("Purge").waitFor();
+  assert.equal(await page.getByRole("button", { name: /retry/i }).count(), 0);
+  await cluster.createQueue("origin");
+  await page.reload();
+  await tab.button("Retry").click();
+  await tab.confirm("Retry 1 package");
+  assert.equal((await cluster.queue("origin")).stats.ready, "1");
+});
+
+test("deleting a queue names the undos that it skips", async () => {
+  await page.route("**/ChangePackages", async (route) => {
+    const json = await (await route.fetch()).json();
+    await route.fulfill({ json: { ...json, withUndos: "1", undos: "2" } });
+  });
+  await tab.go("/queues/single");
+  await tab.button("Delete queue").click();
+  await tab.see("This skips 2 undos of 1 job", tab.dialog);
+  await tab.button("Back").click();
+});
+
+test("a taken name and an invalid setting are reported once, in the form's terms", async () => {
+  await cluster.change("QueueService/CreateQueue", { name: "taken" });
+  await createSchedule("taken", "taken");
+  await tab.go("/queues");
+  await tab.button("Create queue").click();
+  await tab.fill({ Name: "taken" });
+  await tab.reject("Create", "Name: queue taken already exists.");
+  await tab.go("/schedules");
+  await tab.button("Create schedule").click();
+  await tab.fill({ Name: "taken", Queue: "taken", "Cron expression": FAR_CRON });
+  await tab.reject("Create", "Name: schedule taken already exists.");
+  await tab.go("/queues/taken");
+  await tab.button("Edit settings").click();
+  await tab.fill({ "Backoff multiplier": "99" });
+  await tab.reject("Save", /^Backoff multiplier: must be 1 to 16$/);
+  await tab.button("Back").click();
+});
+
+test("a schedule shows all options of its package, and its debounce can be edited", async () => {
+  const debounce = { delay: "1.500s", maxWait: "7s" };
+  const item = { queue: "digests", uniqueKey: "k", uniquePerKind: true, maxAttempts: 3, debounce };
+  await cluster.change("ScheduleService/CreateSchedule", { schedule: { name: "calm", cron: FAR_CRON, package: item } });
+  const stored = async () => (await cluster.call("ScheduleService/GetSchedule", { name: "calm" })).schedule.package;
+  await tab.go("/schedules/calm");
+  for (const text of ["Debounce1.5s", "Debounce max wait7s", "Max attempts3", "Unique withinThis kind"])
+    await tab.see(text, tab.card("Definition"));
+  await tab.button("Edit calm").click();
+  await tab.fill({ Debounce: "8s" });
+  await tab.reject("Save", /^Debounce max wait: must be at least/);
+  await tab.fill({ Debounce: "2s" });
+  await tab.confirm("Save");
+  assert.deepEqual((await stored()).debounce, { delay: "2s", maxWait: "7s" });
+  await tab.see("Debounce2s", tab.card("Definition"));
+  await tab.button("Edit calm").click();
+  await tab.fill({ "Unique key": "" });
+  await tab.dialog.getByLabel("Unique within").selectOption("queue");
+  await tab.reject("Save", "Debounce: requires a unique key.");
+  await tab.fill({ Debounce: "" });
+  await tab.confirm("Save");
+  assert.equal((await stored()).debounce, undefined);
+});
+
+test("a queue's page says which limit refuses its submits", async () => {
+  const submit = (queue) => cluster.submit(queue, [{ payload: base64("x".repeat(1000)) }]);
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern: "capped/*", maxPackages: 1 } });
+  await cluster.change("QuotaService/SetQuota", { quota: { pattern: "full-*", maxQueues: 2 } });
+  for (const [queue, settings, text] of [
+    ["capped/a", {}, /quota.*capped\/\*/i],
+    ["full-count", { maxPackages: 1 }, "Submits are refused: the queue has reached Max packages"],
+    ["full-size", { maxBytes: 2000 }, /Submits may be refused.*Max total size/],
+  ]) {
+    await cluster.createQueue(queue, settings);
+    await submit(queue);
+    await assert.rejects(submit(queue), /QUEUE_FULL|QUOTA/);
+    await tab.go(`/queues/${encodeURIComponent(queue)}`);
+    await tab.see(text, page.locator(".notice"));
+    assert.equal(await page.locator("main .notice").count(), 1);
+  }
+  // A finished package is stored, but does not count against the limit.
+  await cluster.change("WorkerService/CompletePackage", {
+    completion: { ...(await cluster.lease("full-size"))[0], result: base64("x".repeat(1500)) },
+  });
+  await page.locator("main .notice").waitFor({ state: "detached" });
+  for (const pattern of ["capped/*", "full-*"]) await cluster.change("QuotaService/DeleteQuota", { pattern });
+});
+
+test("a finished job does not expire, and a purged one is not shown as the last with its id", async () => {
+  await cluster.createQueue("reused", { dedupWindow: "0s", keepFinishedCount: 0 });
+  await cluster.submit("reused", [{ id: "job", ttl: "3600s" }]);
+  await tab.go("/queues/reused/packages/job");
+  await tab.see("Expires", tab.card("Details"));
+  await cluster.fail("reused", ["broken"]);
+  await tab.see("Finished", tab.card("Details").locator("dt"));
+  assert.doesNotMatch(await tab.card("Details").textContent(), /Expires/);
+  await cluster.nodes.run("purge", "reused", "--id", "job", "--yes");
+  await cluster.submit("reused", ["job"]);
+  await cluster.change("WorkerService/CompletePackage", { completion: (await cluster.lease("reused"))[0] });
+  await tab.see(/submitted \d{4}-.* and died \d{4}-/, page.locator(".notice"));
+  await tab.see("A later job with this id may not have been recorded");
 });
 
 test("a group without packages can be paused, although another key starts with its own", async () => {
@@ -231,13 +357,24 @@ test("a group without packages can be paused, although another key starts with i
   );
 });
 
-test("a log is shown without its colour codes", async () => {
+test("logs and errors are shown without their colour codes", async () => {
   await cluster.createQueue("colours", { historyDetails: true });
   await cluster.submit("colours", ["a"]);
   const report = { log: base64("\u001b[1;31mERROR\u001b[0m no\u001b[m \u001b[38:5:2mluck"), durationMicros: 1 };
-  await cluster.fail("colours", ["broken"], { permanent: true, report });
+  await cluster.fail("colours", ["\u001b[31mError: broken\u001b[0m\n  at \u001b[2mmain"], { permanent: true, report });
   await tab.go("/queues/colours/packages/a");
   await tab.see(/^ERROR no luck$/, tab.card("Timeline"));
+  await until(async () => (await cluster.nodes.run("history", "colours")).includes("broken"));
+  for (const path of [
+    "/queues/colours/packages/a",
+    "/history/colours",
+    "/packages?queue=colours&state=dead",
+    "/failures?queue=colours",
+  ]) {
+    await tab.go(path);
+    await tab.see("Error: broken");
+    assert.doesNotMatch(await page.locator("main").textContent(), /u\{1b\}/, path);
+  }
 });
 
 test("every tab and section is visible without scrolling sideways", async () => {
@@ -258,7 +395,7 @@ test("every tab and section is visible without scrolling sideways", async () => 
   await tab.assertPresentable();
 });
 
-test("a schedule keeps and shows its owner, whose revocation suspends it, a route and an alert", async () => {
+test("a schedule keeps and shows its owner, whose revocation suspends it, a route, an alert and dead letters", async () => {
   const admin = (cluster.token = randomUUID());
   await cluster.change("AuthService/EnableAuth", { token: admin });
   for (const queue of ["a/jobs", "a/alerts"]) await cluster.createQueue(queue);
@@ -268,6 +405,7 @@ test("a schedule keeps and shows its owner, whose revocation suspends it, a rout
   await cluster.change("RouteService/CreateRoute", { route: { name: "a/route", glob: "a.>", queue: "a/jobs" } });
   const alert = { name: "a/deep", queueDepth: { queue: "a/jobs", above: 5 }, queue: "a/alerts" };
   await cluster.change("AlertService/CreateAlert", { alert });
+  await cluster.createQueue("a/source", { deadLetterQueue: "a/jobs" });
   cluster.token = admin;
   await page.goto(`${tab.url}#/sign-in`);
   await page.getByLabel("Token").fill(admin);
@@ -293,6 +431,13 @@ test("a schedule keeps and shows its owner, whose revocation suspends it, a rout
   await seeBadNode("button", /^route a\/route.*Suspended: /);
   await page.getByRole("button", { name: /^route a\/route/ }).click();
   await tab.see("wharf token adopt team-a", tab.dialog);
+  await tab.button("Close").click();
+  await page.getByRole("link", { name: /^queue a\/source.*Suspended: dead letters/ }).click();
+  await tab.see("wharf token adopt team-a", page.locator(".notice", { hasText: "dead packages stay in this queue" }));
+  assert.doesNotMatch(await page.locator("main").textContent(), /dead letters go to/);
+  await cluster.submit("a/source", ["job"]);
+  await cluster.fail("a/source", ["broken"]);
+  assert.equal((await cluster.queue("a/source")).stats.dead, "1");
 });
 
 test("saving a schedule asks before it replaces an owner that lacks a permission for the result", async () => {

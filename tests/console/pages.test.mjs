@@ -377,14 +377,14 @@ test("markup and control characters stay text, and any id works in a link", asyn
   };
   await cluster.createQueue(queue);
   await cluster.submit(queue, [{ id, kind: markup, labels: { [markup]: markup }, payload: base64(markup) }, "held"]);
-  await cluster.fail(queue, [`${markup}\u001b[31m\n${markup}`]);
+  await cluster.fail(queue, [`${markup}\u001b[2J\n${markup}`]);
   await cluster.lease(queue, 1, { worker: markup, session: id, labels: { [markup]: markup } });
 
   await search(id);
   await tab.heading(shownId);
   await page.reload();
   await tab.see(`${markup}=${markup}`, tab.card("Details"));
-  await tab.see(`${markup}\\u{1b}[31m`, tab.card("Last error"));
+  await tab.see(`${markup}\\u{1b}[2J`, tab.card("Last error"));
   await tab.see(markup, tab.card("Payload"));
   await assertOnlyText();
   await tab.go(`/queues/${queue}?state=dead`);

@@ -23,8 +23,9 @@ import { cancelGracefully, sendButtons, showCancellation } from "./steps.js";
 /**
  * @param {Job} job
  * @param {Step[]} steps
+ * @param {boolean} canReturn False for a dead letter whose origin queue has been deleted.
  */
-export function packageButtons(job, steps) {
+export function packageButtons(job, steps, canReturn) {
   const item = job.package;
   const { queue, id, state, labels } = item;
   const isDead = state === "DEAD" && !item.movedTo;
@@ -41,13 +42,16 @@ export function packageButtons(job, steps) {
     can("manage", queue) && [
       (isDead || (job.stranded && job.retriable)) && button("Retry", () => retryPackage(item), { class: "primary" }),
       isDeadLetter &&
+        canReturn &&
         isPermitted("RETRY", queue, labels["wharf.origin-queue"]) &&
         button("Retry", () => confirmAction("RETRY", selection, leave), { class: "primary" }),
       job.retriable &&
+        canReturn &&
         can("read-payload", queue) &&
         button("Edit and retry", () => openDialog("Edit and retry", correction(job))),
       (isDead || isDeadLetter) &&
         cleansUp &&
+        canReturn &&
         isPermitted("CANCEL_GRACEFULLY", queue, isDeadLetter ? labels["wharf.origin-queue"] : undefined) &&
         button("Roll back", () => confirmAction("CANCEL_GRACEFULLY", selection, isDeadLetter ? leave : undefined)),
       isDelayed && button("Run now", () => confirmAction("RUN_NOW", selection)),

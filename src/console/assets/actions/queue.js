@@ -3,15 +3,16 @@
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { KIND_LIMITS_HINT, QUOTING_HINT } from "../core/editors.js";
-import { deadJobs, plural, words } from "../core/format.js";
+import { deadJobs, heldPackages, plural, words } from "../core/format.js";
 import { href, packageHref, queueHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
 import { SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
 import { RATE_HINT } from "../core/values.js";
-import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
+import { field, fieldset, openDialog, requireFreeName, runAction } from "../ui/dialog.js";
 import { packageForm } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
 import { button, inline, notice, withCode } from "../ui/widgets.js";
+import { preview, undosNotice } from "./selection.js";
 
 /** @import { NewPackage, Queue } from "../core/types.js" */
 
@@ -26,6 +27,7 @@ export function createQueue() {
       const name = entered("name").trim();
       // The server would create a private queue.
       if (!name) throw new Error("Name: enter the queue's name.");
+      await requireFreeName("queue", name);
       const response = await call("QueueService/CreateQueue", { name });
       await showChange(response);
       location.hash = queueHref(response.queue.name);
@@ -35,31 +37,80 @@ export function createQueue() {
 
 /**
  * @param {string} name
- * @param {Queue["stats"]} [stats] Set once the server has refused, because the queue has packages.
+ * @param {boolean} [hasGrown] Whether packages arrived while the user was confirming.
  */
-export function deleteQueue(name, stats) {
-  const unfinished = Number(stats?.scheduled) + Number(stats?.ready) + Number(stats?.leased);
-  const contents =
-    stats &&
-    `It has ${plural(unfinished, "unfinished package")} and ${plural(stats.dead, "dead package")}, which will be lost.`;
-  openDialog("Delete queue", {
+export function deleteQueue(name, hasGrown = false) {
+  openDialog("Delete queue", deletion(name, hasGrown));
+}
+
+/** @type {(name: string, hasGrown: boolean) => Promise<import("../ui/dialog.js").Content>} */
+async function deletion(name, hasGrown) {
+  async function read() {
+    const { stats } = (await call("QueueService/GetQueue", { name })).queue;
+    return { stats, total: heldPackages(stats) + Number(stats.deadLetters) };
+  }
+  const { stats, total } = await read();
+  const force = total > 0;
+  return {
     body: [
+      hasGrown &&
+        notice(
+          "neutral",
+          "More packages have arrived, so nothing was deleted",
+          withCode(`To stop submits, run \`wharf queue seal ${name}\`.`),
+        ),
       h("p", null, h("code", null, name), " is deleted with its settings and results. This cannot be undone."),
-      contents && notice("warn", contents),
+      force && (await lossNotices(name, stats)),
     ],
-    confirm: stats ? "Delete with its packages" : "Delete",
+    confirm: force ? "Delete with its packages" : "Delete",
     isDestructive: true,
     async action() {
+      if ((await read()).total > total) return deleteQueue(name, true);
       try {
-        await showChange(await call("QueueService/DeleteQueue", { name, force: Boolean(stats) }));
+        await showChange(await call("QueueService/DeleteQueue", { name, force }));
       } catch (error) {
         if (!(error instanceof ApiError && error.reason === "QUEUE_NOT_EMPTY")) throw error;
-        return deleteQueue(name, (await call("QueueService/GetQueue", { name })).queue.stats);
+        return deleteQueue(name, true);
       }
       toast(`Deleted ${name}.`);
       location.replace(href("/queues"));
     },
-  });
+  };
+}
+
+/**
+ * The warnings of `wharf queue delete`. As there, a scan that fails does not prevent the deletion.
+ * @param {string} queue
+ * @param {Queue["stats"]} stats
+ */
+async function lossNotices(queue, stats) {
+  const [purged, dead, all] = await Promise.all([
+    preview("PURGE", [{ queue }], true).catch(() => undefined),
+    call("SelectionService/CountPackages", { filter: { queue, conditions: ["DEAD"] } }).catch(() => undefined),
+    call("InspectService/SearchQueues", { pageSize: 1 }).catch(() => undefined),
+  ]);
+  const contents = [
+    plural(Number(stats.scheduled) + Number(stats.ready) + Number(stats.leased), "unfinished package"),
+    plural(stats.dead, "dead package"),
+    ...(Number(stats.stranded) > 0 ? [plural(stats.stranded, "stranded package")] : []),
+  ];
+  const stranded = Number(dead?.count) > 0 ? Number(all?.total.stranded) : 0;
+  return [
+    heldPackages(stats) > 0 &&
+      notice("warn", `It has ${new Intl.ListFormat("en-GB").format(contents)}, which will be lost.`),
+    Number(stats.deadLetters) > 0 &&
+      notice("warn", `${plural(stats.deadLetters, "dead letter")} will have no queue to return to`, [
+        "Dead letters stay in their dead-letter queue. ",
+        h("a", { href: href("/failures", { queue }) }, "Show them in Failures"),
+      ]),
+    stranded > 0 &&
+      notice(
+        "warn",
+        `${plural(stranded, "stranded package")} in all queues`,
+        "Any that depend on this queue's dead jobs lose their payloads.",
+      ),
+    purged && undosNotice("PURGE", purged, true),
+  ];
 }
 
 /** @param {Queue} queue */

@@ -6,7 +6,7 @@ import { scheduleHref } from "../core/router.js";
 import { auth, can, showChange } from "../core/session.js";
 import { durationText } from "../core/settings.js";
 import { parseDuration } from "../core/values.js";
-import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
+import { field, fieldset, openDialog, requireFreeName, runAction } from "../ui/dialog.js";
 import { packageForm } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
@@ -146,7 +146,7 @@ function form(before) {
     ],
     confirm: before ? "Save" : "Create",
     async action(entered) {
-      const [name, queue, cron, timeZone, every] = ["name", "queue", "cron", "timeZone", "every"].map((key) =>
+      const [name = "", queue, cron, timeZone, every] = ["name", "queue", "cron", "timeZone", "every"].map((key) =>
         entered(key).trim(),
       );
       if (!cron === !every) throw new Error("Enter either a cron expression or an interval.");
@@ -157,6 +157,7 @@ function form(before) {
         overlap: entered("overlap"),
         package: { ...item.read(entered), queue },
       };
+      if (!before) await requireFreeName("schedule", name);
       const keepOwner = before?.owner !== auth.data?.principal && entered("owner") !== "take";
       const edit = before && { replace: true, ifRevision: before.revision, keepOwner };
       const response = await call("ScheduleService/CreateSchedule", { schedule, ...edit }).catch(askForOwner);

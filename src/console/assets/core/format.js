@@ -29,6 +29,10 @@ export const count = (value) => INTEGER.format(Number(value));
 /** @type {(stats: import("./types.js").Stats) => number} Includes the jobs that wait in dead-letter queues. */
 export const deadJobs = (stats) => Number(stats.dead) + Number(stats.deadLetters);
 
+/** @type {(stats: import("./types.js").Stats) => number} The packages that count against `max_packages`. */
+export const heldPackages = ({ scheduled, ready, leased, dead, stranded }) =>
+  [scheduled, ready, leased, dead, stranded].reduce((sum, each) => sum + Number(each), 0);
+
 /** @type {(value: number) => string} */
 export const compact = (value) => COMPACT.format(value);
 
@@ -110,6 +114,10 @@ export const words = (name) => name.charAt(0) + name.slice(1).toLowerCase().repl
 /** @type {(text: string) => string} */
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** @type {(text: string) => string} Removes the codes with which a program colours its output for a terminal. */
+// eslint-disable-next-line no-control-regex -- The codes start with ESC.
+export const withoutColours = (text) => text.replace(/\u001b\[[\d;:]*m/g, "");
+
 /** @type {(text: string) => string} */
 export const firstLine = (text) => text.trimStart().split(/\r?\n/, 1)[0] ?? "";
 
@@ -119,8 +127,9 @@ export const firstLine = (text) => text.trimStart().split(/\r?\n/, 1)[0] ?? "";
  * @param {string} message
  */
 export function errorLine(message) {
-  const lines = message.split(/\r?\n/);
+  const text = withoutColours(message);
+  const lines = text.split(/\r?\n/);
   const lastFrame = lines.findLastIndex((line) => line.startsWith('  File "'));
   const exception = lastFrame >= 0 && lines.slice(lastFrame).find((line) => /^[\w.<>]+(:|$)/.test(line));
-  return exception || firstLine(message);
+  return exception || firstLine(text);
 }

@@ -23,7 +23,7 @@ export function allows(permissions, action, queue) {
  * @param {string} pattern
  * @param {string} queue
  */
-function matchesQueue(pattern, queue) {
+export function matchesQueue(pattern, queue) {
   const [shortPattern = "", name = ""] = [pattern, queue].map((text) => text.replace(/^default\//, ""));
   if (shortPattern !== pattern && name.includes("/")) return false;
   const [head = "", ...parts] = shortPattern.split("*");

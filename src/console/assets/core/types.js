@@ -40,7 +40,8 @@
  *   resultOmitted: boolean }} Input
  * @typedef {{ queue: string, kind: string, payload: string, contentType: string, labels: Record<string, string>,
  *   priority?: number, groupKey: string, uniqueKey: string, delay?: string, ttl?: string, replyTo: string,
- *   forwardTo: string, maxAttempts?: number, uniquePerKind?: boolean }} NewPackage
+ *   forwardTo: string, maxAttempts?: number, uniquePerKind?: boolean,
+ *   debounce?: { delay: string, maxWait?: string } }} NewPackage
  * @typedef {{ name: string, cron?: string, every?: string, timeZone: string, package: NewPackage, overlap: string,
  *   paused: boolean, nextTimes: string[], lastId: string, lastTime?: string, fired: string, skipped: string,
  *   missed: string, failed: string, lastError: string, revision: string, redacted: boolean,

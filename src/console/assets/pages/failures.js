@@ -4,7 +4,7 @@ import { actionLabel, confirmAction, isPermitted } from "../actions/selection.js
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { NO_MESSAGE, filterParams, pageFilter } from "../core/filter.js";
-import { count, plural } from "../core/format.js";
+import { count, plural, withoutColours } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
 import { href, hrefWith } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -204,7 +204,7 @@ const errorCell = (row) =>
     "details",
     null,
     h("summary.mono", null, row.pattern || NO_MESSAGE),
-    row.message && ui.codeBlock(row.message),
+    row.message && ui.codeBlock(withoutColours(row.message)),
     ui.inline([
       ui.muted("Examples:"),
       row.ids.map((id) => ui.packageLink(row.queue, id)),

@@ -188,10 +188,12 @@ function describe(node, orphans) {
       return { tone: "neutral", detail: "Webhook", props: {} };
     case "queue": {
       const { name, queue, takesDeadLetters } = node;
+      const props = { href: queueHref(name) };
+      if (orphans("QUEUE", name)?.suspended) return { tone: "bad", detail: "Suspended: dead letters", props };
       const activity =
         queue?.paused || queue?.stats.resumeTime ? "paused" : `${rate(queue?.stats.completeRate ?? 0)}/s`;
       const detail = queue ? `${count(queue.stats.ready)} ready · ${activity}` : "Queue";
-      return { tone: takesDeadLetters ? "bad" : "info", detail, props: { href: queueHref(name) } };
+      return { tone: takesDeadLetters ? "bad" : "info", detail, props };
     }
   }
 }

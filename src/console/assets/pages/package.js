@@ -4,7 +4,7 @@ import { packageButtons, submitAgainButton } from "../actions/package.js";
 import { stepButton } from "../actions/steps.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
+import { capitalized, percent, withLocalTimes, withoutColours, words } from "../core/format.js";
 import { findEntry, followMoves, isSameTime, movedPlace } from "../core/history.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { historyHref, href, packageHref, param, queueHref } from "../core/router.js";
@@ -105,7 +105,7 @@ export function packagePage(queue, id) {
       return h(
         "li",
         null,
-        h("strong", null, ui.withCode(capitalized(withLocalTimes(why)))),
+        h("strong", null, ui.withCode(capitalized(withLocalTimes(withoutColours(why))))),
         remedy && h("p.muted", null, remedyText(remedy)),
         blocker && h("p", null, h("a", { href: packageHref(queue, blocker) }, "Open the package that blocks it")),
       );
@@ -144,6 +144,14 @@ export function packagePage(queue, id) {
     return UNFINISHED.includes(item.state) || (item.state === "DEAD" && !item.movedTo) ? "Empty" : "No longer stored";
   }
 
+  /** The origin queue of a dead letter, if that queue has been deleted. */
+  function lostOrigin() {
+    const labels = found.data?.job?.package.labels ?? {};
+    return (
+      "wharf.attempts" in labels && history.source.error?.reason === "QUEUE_NOT_FOUND" && labels["wharf.origin-queue"]
+    );
+  }
+
   /** @param {Found} data */
   function content(data) {
     const { item, job, recorded, isRemoved } = data;
@@ -153,6 +161,12 @@ export function packagePage(queue, id) {
     const ended = (isRemoved ? recorded : attempts.data?.attempts) ?? [];
     return [
       isRemoved || data.isPurged ? removalNotice(data) : ui.card("Explanation", diagnosis(item)),
+      lostOrigin() &&
+        ui.notice(
+          "warn",
+          ui.withCode(`Its origin queue \`${lostOrigin()}\` no longer exists`),
+          "To retry the job, create that queue again.",
+        ),
       progressCard(item),
       inputsCard(item, payload.data?.inputs, whyNoInputResult(item)),
       h(
@@ -198,7 +212,7 @@ export function packagePage(queue, id) {
       ],
       badges: found.data && statusBadge(found.data),
       actions: found.data && [
-        found.data.job && packageButtons(found.data.job, steps.data ?? []),
+        found.data.job && packageButtons(found.data.job, steps.data ?? [], !lostOrigin()),
         submitAgain(found.data),
       ],
     }),
@@ -260,8 +274,14 @@ async function readRecorded(job, known, signal) {
 }
 
 /** @param {Found} found */
-function removalNotice({ recorded, isPurged, isFinal }) {
-  const source = recorded && "This is its entry in the node's history.";
+function removalNotice({ item, original, recorded, isPurged, isFinal }) {
+  const source = recorded && [
+    "This is its entry in the node's history: it was submitted ",
+    ui.fullTime((original ?? item).createTime),
+    item.finishTime && [item.state === "DEAD" ? " and died " : " and ended ", ui.fullTime(item.finishTime)],
+    ".",
+    !param("created") && " A later job with this id may not have been recorded.",
+  ];
   if (isPurged) return ui.notice("neutral", "This job died and was purged", "It can no longer be retried.", source);
   const caveat = recorded && !isFinal && "The history does not show how the job ended. It may have run since.";
   return ui.notice("neutral", "The queue no longer stores this package", source, caveat);
@@ -317,7 +337,12 @@ const progressCard = ({ progress, state }) =>
   progress &&
   ui.card(
     state === "LEASED" ? "Progress" : "Progress of the last run",
-    h("div.card-body", null, ui.meter(progress.fraction), progress.message && h("p", null, progress.message)),
+    h(
+      "div.card-body",
+      null,
+      ui.meter(progress.fraction),
+      progress.message && h("p", null, withoutColours(progress.message)),
+    ),
     [h("strong", null, percent(progress.fraction)), ui.muted(["reported ", ui.ago(progress.time)])],
   );
 
@@ -341,7 +366,7 @@ function failureCard({ queue, state, lastFailure, labels }) {
   const code =
     state === "CANCELLED" && lastFailure && Object.hasOwn(CANCELLATIONS, lastFailure.code) ? lastFailure.code : "";
   const replacement = code === "REPLACED" && /^replaced by package `(.+)`$/.exec(message)?.[1];
-  const text = message || words(lastFailure?.cause ?? labels["wharf.cause"] ?? "FAILED");
+  const text = withoutColours(message) || words(lastFailure?.cause ?? labels["wharf.cause"] ?? "FAILED");
   return ui.card(
     CANCELLATIONS[code] ?? "Last error",
     h("div.card-body", null, replacement ? ui.packageLink(queue, replacement) : ui.codeBlock(text)),
@@ -367,7 +392,7 @@ function details(item, original) {
     ["Attempts", attemptsText(item)],
     ["Submitted", ui.fullTime((original ?? item).createTime)],
     ["Not before", item.state === "SCHEDULED" && !item.suspended && ui.fullTime(item.notBefore)],
-    ["Expires", ui.fullTime(item.expireTime)],
+    ["Expires", UNFINISHED.includes(item.state) && ui.fullTime(item.expireTime)],
     ["Finished", ui.fullTime(item.finishTime)],
     ["Worker", item.worker],
     ["Reply to", item.replyTo && ui.queueLink(item.replyTo)],

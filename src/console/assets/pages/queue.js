@@ -3,7 +3,8 @@
 import { deleteQueue, editSettings, pauseButton, submitPackage } from "../actions/queue.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, plural, words } from "../core/format.js";
+import { bytes, count, heldPackages, plural, words } from "../core/format.js";
+import { matchesQueue } from "../core/permissions.js";
 import { SLOW, poll } from "../core/resource.js";
 import { historyHref, href } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -11,7 +12,9 @@ import { SETTING_GROUPS, settingText } from "../core/settings.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
 import { groupList } from "../ui/group-list.js";
 import { queueBadges, workerTable } from "../ui/lists.js";
+import { loadOrphans, suspensionNotice } from "../ui/owners.js";
 import { packageList } from "../ui/package-list.js";
+import { pollQuotas, quotaNotices } from "../ui/quotas.js";
 import { table, tableFooter } from "../ui/table.js";
 import {
   badge,
@@ -30,7 +33,7 @@ import {
 } from "../ui/widgets.js";
 import { noWorkers } from "./workers.js";
 
-/** @import { Drift, Page, Reference, Responses, Settings } from "../core/types.js" */
+/** @import { Drift, Page, Queue, Reference, Responses, Settings } from "../core/types.js" */
 
 const WORKERS_SHOWN = 10;
 const REFERENCES_SHOWN = 50;
@@ -51,6 +54,13 @@ export function queuePage(name) {
       call("AccessService/ListReferences", { queue: name, pageSize: REFERENCES_SHOWN, staleOk: true }, { signal }),
     { every: SLOW, optional: true },
   );
+  const target = () => queue.data?.settings.deadLetterQueue;
+  const orphan = poll(async (signal) => (target() ? (await loadOrphans(signal, target()))("QUEUE", name) : undefined), {
+    every: SLOW,
+    key: () => target() && queue.data?.revision,
+    optional: true,
+  });
+  const quotas = pollQuotas();
   const none = empty("No unfinished packages", "Submit one from the command line:", `wharf submit ${name} 'hello'`);
   const packages = packageList({ queue: name }, "unfinished", none);
   const charts = activityCharts(name);
@@ -66,7 +76,10 @@ export function queuePage(name) {
         summary: data && [
           `${plural(data.stats.workers, "worker")} · ${bytes(data.stats.bytes)} stored`,
           Number(data.stats.groups) > 0 && ` · ${plural(data.stats.groups, "group")}`,
-          data.settings.deadLetterQueue && [" · dead letters go to ", queueLink(data.settings.deadLetterQueue)],
+          data.settings.deadLetterQueue &&
+            (orphan.data?.suspended
+              ? [" · dead letters to ", queueLink(data.settings.deadLetterQueue), " are suspended"]
+              : [" · dead letters go to ", queueLink(data.settings.deadLetterQueue)]),
         ],
         actions: data && [
           linkButton("Search history", historyHref(name)),
@@ -77,6 +90,12 @@ export function queuePage(name) {
         ],
       }),
       loaded(queue, ({ stats, settings, unservedKinds, drift = [] }) => [
+        limitNotice(stats, settings),
+        // A limit on the number of queues refuses no submit to an existing one.
+        quotaNotices(
+          quotas.data?.filter(({ pattern, usage }) => usage.exhausted !== "queues" && matchesQueue(pattern, name)),
+        ),
+        suspensionNotice(orphan.data, "The dead-letter setting is suspended, so dead packages stay in this queue"),
         unservedNotice(unservedKinds),
         driftNotice(drift),
         statTiles(stats, name),
@@ -98,6 +117,32 @@ export function queuePage(name) {
     ];
   }
   return { title: name, view };
+}
+
+/**
+ * @param {Queue["stats"]} stats
+ * @param {Settings} settings
+ */
+function limitNotice(stats, { maxPackages, maxBytes }) {
+  const [held, size] = [heldPackages(stats), Number(stats.bytes)];
+  const remedy = "Remedy: let workers catch up, retry or purge dead packages, or raise the limit.";
+  if (held >= Number(maxPackages))
+    return notice(
+      "warn",
+      `Submits are refused: the queue has reached Max packages (${count(Number(maxPackages))})`,
+      remedy,
+    );
+  // `bytes` includes finished packages, which do not count against the limit, so this cannot be certain.
+  const mayBeFull = held > 0 && size + size / held > Number(maxBytes);
+  return (
+    mayBeFull &&
+    notice(
+      "warn",
+      `Submits may be refused: the queue stores ${bytes(size)}, and Max total size is ${bytes(Number(maxBytes))}`,
+      "The stored size includes finished packages, which do not count against the limit.",
+      remedy,
+    )
+  );
 }
 
 /** @param {string[]} kinds */

@@ -3,10 +3,11 @@
 import { createSchedule, scheduleButtons, warningsAbout } from "../actions/schedule.js";
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, seconds, span } from "../core/format.js";
+import { count, seconds, span, withoutColours } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
 import { href, packageHref } from "../core/router.js";
 import { can, now } from "../core/session.js";
+import { durationText } from "../core/settings.js";
 import { recurrence } from "../core/topology.js";
 import { dimZero } from "../ui/lists.js";
 import { namedListPage } from "../ui/named-list.js";
@@ -92,7 +93,7 @@ const nameCell = ({ name, package: { queue } }) => [
 const lastRunCell = ({ lastQueue, lastId, lastTime, lastError, unrunnable }) => [
   lastId ? h("a", { href: packageHref(lastQueue, lastId) }, ui.ago(lastTime)) : ui.muted("None yet"),
   lastError && h("div", null, ui.badge(lastError, "bad")),
-  unrunnable && h("div", { title: unrunnable }, ui.badge("No worker can run it", "bad")),
+  unrunnable && h("div", { title: withoutColours(unrunnable) }, ui.badge("No worker can run it", "bad")),
 ];
 
 /**
@@ -118,7 +119,7 @@ export function schedulePage(name) {
         ui.notice(
           "bad",
           "No worker can run the latest package",
-          h("code", null, unrunnable),
+          h("code", null, withoutColours(unrunnable)),
           "Deploy a worker that can run it, or correct the schedule's package.",
         ),
       suspensionNotice(schedule),
@@ -179,7 +180,11 @@ const definition = (schedule) => {
     ["Kind", item.kind],
     ["Group", item.groupKey],
     ["Unique key", item.uniqueKey],
+    ["Unique within", item.uniqueKey && (item.uniquePerKind ? "This kind" : "The queue")],
+    ["Debounce", item.debounce && durationText(item.debounce.delay)],
+    ["Debounce max wait", item.debounce?.maxWait && durationText(item.debounce.maxWait)],
     ["Priority", item.priority],
+    ["Max attempts", item.maxAttempts],
     ["Delay", item.delay && span(seconds(item.delay))],
     ["Time to live", item.ttl && span(seconds(item.ttl))],
     ["Reply to", item.replyTo && ui.queueLink(item.replyTo)],

@@ -1,6 +1,6 @@
 // Modal dialogs for confirmations, forms and details. A dialog stays open and shows the error if its action fails.
 
-import { ApiError, messageOf } from "../core/api.js";
+import { ApiError, call, messageOf } from "../core/api.js";
 import { h, render } from "../core/dom.js";
 import { button, notice, withCode } from "./widgets.js";
 
@@ -135,7 +135,33 @@ function explain(error) {
   const isUnknown = error instanceof ApiError && [0, 504].includes(error.status);
   if (isUnknown) return `${error.message} The request may still have been applied; check before you repeat it.`;
   const isStale = error instanceof ApiError && error.reason === "REVISION_MISMATCH";
-  return isStale ? "This changed after the dialog opened. Go back, check it, and try again." : messageOf(error);
+  return isStale ? "This changed after the dialog opened. Go back, check it, and try again." : withoutRepeats(error);
+}
+
+/**
+ * The server drops an invalid value, and can then report its field again as missing. This keeps the first problem.
+ * @param {unknown} error
+ */
+function withoutRepeats(error) {
+  const fields = error instanceof ApiError ? error.fields : [];
+  return fields
+    .filter(({ field }, index) => fields.findIndex((other) => other.field === field) < index)
+    .reduce((text, { field, description }) => text.replace(`; \`${field}\`: ${description}`, ""), messageOf(error));
+}
+
+/**
+ * Fails if a name is in use. Creating is idempotent in the API, so its response does not show that.
+ * @param {"queue" | "schedule"} noun
+ * @param {string} name
+ */
+export async function requireFreeName(noun, name) {
+  try {
+    await call(noun === "queue" ? "QueueService/GetQueue" : "ScheduleService/GetSchedule", { name });
+  } catch (error) {
+    if (error instanceof ApiError && !error.isTemporary) return;
+    throw error;
+  }
+  throw new Error(`Name: ${noun} \`${name}\` already exists. Choose another name.`);
 }
 
 /**

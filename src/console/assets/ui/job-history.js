@@ -1,7 +1,7 @@
 // The part of a package's page that comes from history: its runs with their logs, and its recorded payload.
 
 import { h } from "../core/dom.js";
-import { bytes } from "../core/format.js";
+import { bytes, withoutColours } from "../core/format.js";
 import { readJob } from "../core/history.js";
 import { FAST, poll } from "../core/resource.js";
 import { can } from "../core/session.js";
@@ -16,8 +16,6 @@ import { codeBlock, withCode } from "./widgets.js";
  */
 
 const PRESENT = "OMISSION_UNSPECIFIED";
-// eslint-disable-next-line no-control-regex -- A terminal's colour codes start with ESC.
-const COLOUR_CODE = /\u001b\[[\d;:]*m/g;
 const IN_GAP = "this node's recording had fallen behind. Another node may have it.";
 /** @type {Record<string, string>} NOT_RECORDED usually applies to every run, so one note explains it for all. */
 const LOG_OMISSIONS = {
@@ -149,6 +147,6 @@ export function runLog({ log, droppedLogBytes = "0", logOmission }) {
     "div.log",
     null,
     isCut && h("p.muted", null, `The first ${bytes(droppedLogBytes)} of this log were dropped.`),
-    log && codeBlock(log.replace(COLOUR_CODE, "")),
+    log && codeBlock(withoutColours(log)),
   );
 }

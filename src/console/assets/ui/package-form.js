@@ -38,13 +38,13 @@ const fieldsOf = (item) => [
   },
   countField("priority", "Priority", item.priority),
   countField("maxAttempts", "Max attempts", item.maxAttempts),
-  {
-    name: "ttl",
-    label: "Time to live",
-    text: item.ttl && durationText(item.ttl),
-    parse: optional(parseDuration),
-    props: { placeholder: "No limit" },
-  },
+  durationField("ttl", "Time to live", item.ttl, "No limit"),
+  ...(item.debounce
+    ? [
+        durationField("debounce.delay", "Debounce", item.debounce.delay, "None"),
+        durationField("debounce.maxWait", "Debounce max wait", item.debounce.maxWait, "10 times the debounce"),
+      ]
+    : []),
   { name: "replyTo", label: "Reply to", text: item.replyTo },
   { name: "forwardTo", label: "Forward to", text: item.forwardTo },
   {
@@ -56,6 +56,15 @@ const fieldsOf = (item) => [
     props: { rows: 2, placeholder: "key=value, one per line" },
   },
 ];
+
+/** @type {(name: string, label: string, value: string | undefined, placeholder: string) => Field} */
+const durationField = (name, label, value, placeholder) => ({
+  name,
+  label,
+  text: value && durationText(value),
+  parse: optional(parseDuration),
+  props: { placeholder },
+});
 
 /** @type {(name: string, label: string, value: number | undefined) => Field} */
 const countField = (name, label, value) => ({
@@ -86,7 +95,14 @@ export function packageForm(before = BLANK, idField) {
       ({ name, text = "", tag }) => entered(name) !== (tag ? text : text.replace(/[\r\n]/g, "")),
     );
     const values = edited.map(({ name, label, parse = String }) => [name, parse(entered(name), label)]);
-    return { ...before, ...Object.fromEntries(values) };
+    const old = { "debounce.delay": before.debounce?.delay, "debounce.maxWait": before.debounce?.maxWait };
+    const {
+      "debounce.delay": delay,
+      "debounce.maxWait": maxWait,
+      ...item
+    } = { ...before, ...old, ...Object.fromEntries(values) };
+    if (delay && !item.uniqueKey) throw new Error("Debounce: requires a unique key. Enter one, or clear Debounce.");
+    return { ...item, debounce: delay && { delay, maxWait } };
   }
   return { view: [h("div.fields", null, payload, idField, others), h("p.muted", null, withCode(QUOTING_HINT))], read };
 }

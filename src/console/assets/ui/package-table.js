@@ -2,7 +2,7 @@
 
 import { decodeBytes, decodeText } from "../core/bytes.js";
 import { h } from "../core/dom.js";
-import { bytes, errorLine, percent } from "../core/format.js";
+import { bytes, errorLine, percent, withoutColours } from "../core/format.js";
 import { table } from "./table.js";
 import { ago, badge, clipped, inline, muted, packageLink, queueLink, stateBadge } from "./widgets.js";
 
@@ -77,7 +77,7 @@ function payloadText({ preview, payloadBytes = "0" }) {
 
 /** @type {(row: FoundPackage) => string} */
 export const errorText = ({ error, package: item }) =>
-  error ?? item.lastFailure?.summary ?? errorLine(item.labels["wharf.error"] ?? item.unrunnable ?? "");
+  withoutColours(error ?? item.lastFailure?.summary ?? errorLine(item.labels["wharf.error"] ?? item.unrunnable ?? ""));
 
 /** @type {(row: FoundPackage) => Child} A dead letter shows the attempts that it had in its origin queue. */
 const attemptsText = ({ package: item, originQueue }) =>

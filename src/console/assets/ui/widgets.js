@@ -1,7 +1,7 @@
 // Small building blocks that all pages use.
 
 import { h } from "../core/dom.js";
-import { NONE, dateTime, span, words } from "../core/format.js";
+import { NONE, dateTime, span, withoutColours, words } from "../core/format.js";
 import { batchHref, href, packageHref, param, queueHref, scheduleHref, setParams } from "../core/router.js";
 import { now } from "../core/session.js";
 import { icon } from "./icons.js";
@@ -76,7 +76,8 @@ export const codeBlock = (text) => h("pre", { tabindex: 0 }, text);
  * The line that names an error, which expands to the whole message.
  * @param {{ message: string, summary: string }} failure
  */
-export function errorMessage({ message, summary }) {
+export function errorMessage(failure) {
+  const [message, summary] = [withoutColours(failure.message), withoutColours(failure.summary)];
   return summary === message.trim()
     ? summary && h("p.mono", null, summary)
     : h("details", null, h("summary.mono", null, summary), codeBlock(message));
