@@ -353,8 +353,8 @@ test("without read-payload, jobs show their durations and name the missing permi
 
   await tab.go("/queues/nightly/packages/report");
   for (const text of ["ran for 1s", "lacks the permission read-payload"]) await tab.see(text, tab.card("Timeline"));
-  await tab.link("Finished jobs with this id").click();
-  await tab.column("History", "Id", ["report", "report"]);
+  await tab.link("All jobs with this id").click();
+  await tab.column("History", "Id", ["report", "report", "report"]);
   await tab.link("report").last().click();
   await tab.see("This is its entry in the node's history");
   assert.deepEqual(await tab.card("Timeline").locator("strong").allTextContents(), ["Submitted", "Completed"]);

@@ -409,7 +409,7 @@ function details(item, original) {
           "Open the original record",
         ),
     ],
-    ["History", h("a", { href: historyHref(item.queue, { id: item.id }) }, "Finished jobs with this id")],
+    ["History", h("a", { href: historyHref(item.queue, { id: item.id }) }, "All jobs with this id")],
     ["Labels", ui.labelList(labels)],
   ]);
 }
