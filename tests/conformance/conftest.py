@@ -37,6 +37,7 @@ def pytest_addoption(parser):
     text = f"run only the core tier, for one of {', '.join(BUILT_IN_WORKERS)}, or a command; can be repeated"
     parser.addoption("--worker", action="append", help=text)
     parser.addoption("--full", action="store_true", help="also run the slow scenarios")
+    parser.addoption("--skip-quick", action="store_true", help="with --full, skip the scenarios that run without it")
     parser.addoption("--seed", action="append", type=int, help="run only this random program; can be repeated")
 
 
@@ -68,7 +69,20 @@ def is_quick(item):
     return not item.get_closest_marker("full")
 
 
+def is_same_without_full(item):
+    """Whether a run without --full has this scenario too. A random program is interrupted in more ways with it."""
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    return (
+        is_quick(item)
+        and item.module.__name__ not in ONLY_IF_FULL.get(params.get("adapter"), ())
+        and params.get("worker", "minimal") == "minimal"
+        and "seed" not in params
+    )
+
+
 def pytest_collection_modifyitems(config, items):
+    if config.getoption("skip_quick"):
+        items[:] = [item for item in items if not is_same_without_full(item)]
     if config.getoption("worker"):
         items[:] = [item for item in items if item.module.__name__ == "test_core"]
     elif not config.getoption("full"):
