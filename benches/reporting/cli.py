@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from . import cluster, peers, sdks
+from .commands import commands
 from .environment import environment
 from .history import history
 from .memory import memory
@@ -39,6 +40,7 @@ SECTIONS = {
     "batched": Section(peers.batched),
     "failover": Section(cluster.failover),
     "tls": Section(cluster.tls),
+    "commands": Section(commands),
     "python": Section(sdks.python, runs=2),
     "batches": Section(sdks.batches),
     "typescript": Section(sdks.typescript, runs=2),

@@ -2,7 +2,6 @@
 
 import json
 import os
-import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -11,9 +10,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from .page import spread, table
-from .runner import Json, Runner
+from .runner import HOST, Json, Runner
 
-HOST = "127.0.0.1"
 QUEUE = "waiting"
 BATCH = 1_000
 SETTLE_SECONDS = 2.5
@@ -47,19 +45,11 @@ def resident_bytes(pid: int) -> int:
 
 
 def slope(runner: Runner, port: int, fields: Fields, low: int, high: int) -> float:
-    listen = [f"--listen-{name}={HOST}:{port + offset}" for offset, name in enumerate(("client", "peer", "admin"))]
-    with tempfile.TemporaryDirectory() as directory:
-        config = Path(directory, "wharf.toml")
-        config.touch()  # Overrides the machine's /etc/wharf/wharf.toml.
-        options = [f"--config={config}", f"--data-dir={directory}/data", "--log-level=error", *listen]
-        with runner.started(runner.wharf, "serve", *options) as node:
-            runner.output(runner.wharf, "queue", "create", QUEUE, f"--addr={HOST}:{port}", "--timeout=30s")
-            submit(runner, port + 2, fields, range(1, low + 1))
-            before = resident_bytes(node.pid)
-            if node.poll() is not None:
-                raise RuntimeError(f"the node on port {port} exited; if the port is in use, set --base-port")
-            submit(runner, port + 2, fields, range(low + 1, high + 1))
-            return (resident_bytes(node.pid) - before) / (high - low)
+    with runner.node(port, QUEUE) as node:
+        submit(runner, port + 2, fields, range(1, low + 1))
+        before = resident_bytes(node.pid)
+        submit(runner, port + 2, fields, range(low + 1, high + 1))
+        return (resident_bytes(node.pid) - before) / (high - low)
 
 
 def memory(runner: Runner) -> str:

@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
+HOST = "127.0.0.1"
 STOP_SECONDS = 10
 Json = dict[str, Any]
 
@@ -67,9 +69,23 @@ class Runner:
                         os.killpg(process.pid, stop)
                         process.wait(STOP_SECONDS)
 
-    def output(self, *command: str | Path) -> str:
+    @contextmanager
+    def node(self, port: int, queue: str) -> Iterator[subprocess.Popen[str]]:
+        """Runs one new node with a queue. Its client, peer and admin ports start at `port`."""
+        listen = [f"--listen-{name}={HOST}:{port + offset}" for offset, name in enumerate(("client", "peer", "admin"))]
+        with tempfile.TemporaryDirectory() as directory:
+            config = Path(directory, "wharf.toml")
+            config.touch()  # Overrides the machine's /etc/wharf/wharf.toml.
+            options = [f"--config={config}", f"--data-dir={directory}/data", "--log-level=error", *listen]
+            with self.started(self.wharf, "serve", *options) as node:
+                self.output(self.wharf, "queue", "create", queue, f"--addr={HOST}:{port}", "--timeout=30s")
+                if node.poll() is not None:
+                    raise RuntimeError(f"the node on port {port} exited; if the port is in use, set --base-port")
+                yield node
+
+    def output(self, *command: str | Path, stdin: str = "") -> str:
         with self.started(*command) as process:
-            output, _ = process.communicate(timeout=self.seconds_left())
+            output, _ = process.communicate(stdin, timeout=self.seconds_left())
         if process.returncode:
             raise RuntimeError(f"{command[0]} exited with status {process.returncode}\n{output}".strip())
         return output
