@@ -28,6 +28,7 @@ SECTIONS = {
     "typical": Section(peers.typical),
     "typical8": Section(peers.typical8),
     "typical1": Section(peers.typical1),
+    "kafka": Section(peers.kafka, runs=2),
     "workers": Section(cluster.workers),
     "groups": Section(cluster.groups),
     "memory": Section(memory, runs=2),

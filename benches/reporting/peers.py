@@ -1,8 +1,9 @@
-"""Sections that compare Wharf with RabbitMQ and NATS, through `benches/compare`."""
+"""Sections that compare Wharf with RabbitMQ, NATS and Kafka, through `benches/compare`."""
 
 import json
 import tempfile
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -12,8 +13,10 @@ from .sizing import Results, System, take_turns
 from .throughput import throughput_table
 
 COMPARE = ROOT / "benches/compare/target/release/compare"
-NAMES = {"nats": "NATS", "rabbitmq": "RabbitMQ"}
-BOTH = tuple(NAMES)
+NAMES = {"nats": "NATS", "rabbitmq": "RabbitMQ", "kafka": "Kafka"}
+BOTH = ("nats", "rabbitmq")
+KAFKA_RUN_FACTOR = 6
+"""The runs beside Kafka last this many times longer, because its JVMs spend the first part compiling their code."""
 CONCURRENCY = {
     "typical": "256 workers of 256",
     "typical8": "256 workers of 8",
@@ -65,6 +68,11 @@ typical = partial(throughput, mode="typical", peers=BOTH)
 typical8 = partial(throughput, mode="typical8", peers=BOTH)
 typical1 = partial(throughput, mode="typical1", peers=BOTH)
 batched = partial(throughput, mode="cycle", peers=["nats"])
+
+
+def kafka(runner: Runner) -> str:
+    return throughput(replace(runner, seconds=runner.seconds * KAFKA_RUN_FACTOR), "typical", ["kafka"])
+
 
 PACED = "--modes rate1000 --seconds 5"
 

@@ -47,6 +47,7 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
         let connect = |number| peer.consumer(number, number % workload.queues, workload.prefetch);
         let connecting = stream::iter(0..workload.consumers).map(connect).buffered(CONCURRENT_CONNECTS);
         connected = connecting.try_collect().await.context("connecting a consumer")?;
+        peer.ready(&connected).await.context("waiting for the consumers")?;
     }
     let cpu_before = cluster.cpu_us()?;
     let meter = Arc::new(Meter::start(workload.count));

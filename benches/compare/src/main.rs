@@ -1,4 +1,4 @@
-//! Runs one workload on Wharf, NATS JetStream, RabbitMQ and Redis, in turns, and prints one table of ratios.
+//! Runs one workload on Wharf, NATS JetStream, RabbitMQ, Redis and Kafka, in turns, and prints one table of ratios.
 //!
 //! `setup` installs the peers. The workload is that of `wharf bench`. Each run has fresh servers, and is compared with
 //! Wharf's run in the same round, because a shared host's speed drifts.
@@ -27,14 +27,14 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum};
 
 use interrupt::Interrupt;
-use mode::{Mode, Size};
+use mode::{Mode, Size, Workload};
 use report::{Report, Round};
 use servers::Ports;
 use system::{Environment, System};
 use tree::Tree;
 use wharf::Wharf;
 
-/// Compare Wharf with NATS JetStream, RabbitMQ and Redis Streams on this machine.
+/// Compare Wharf with NATS JetStream, RabbitMQ, Redis Streams and Kafka's share groups on this machine.
 ///
 /// Each mode runs on the systems in turn (A B C A B C ...), each time on three fresh nodes on this machine. The table
 /// shows the medians, and how many times better wharf was than each peer: the median of the ratios within a round.
@@ -104,6 +104,7 @@ enum PeerName {
     Rabbitmq,
     RabbitmqTuned,
     Redis,
+    Kafka,
 }
 
 impl Args {
@@ -119,12 +120,25 @@ impl Args {
             (PeerName::Rabbitmq, System::Rabbit),
             (PeerName::RabbitmqTuned, System::RabbitTuned),
             (PeerName::Redis, System::Redis),
+            (PeerName::Kafka, System::Kafka),
         ];
         systems.extend(others.into_iter().filter(|(name, _)| self.peers.contains(name)).map(|(_, system)| system));
         if let Some(program) = &self.wharf {
             systems.push(System::Wharf(Wharf::open(program)?));
         }
         Ok(systems)
+    }
+
+    /// Kafka has no single leader to kill, and the time to drain a backlog would include seconds of joining the group.
+    fn check_kafka(&self, tree: &Tree) -> Result<()> {
+        ensure!(self.round_trip.is_none(), "--round-trip does not support the peer kafka");
+        for mode in &self.modes {
+            let Workload { kill, backlog, .. } = mode.workload(Size::default());
+            ensure!(!kill && !backlog, "the peer kafka does not support the mode {}; pass --modes", mode.name());
+        }
+        let installed = tree.versions()?.iter().any(|(name, _)| name == "kafka-server");
+        ensure!(installed, "Kafka is not installed; run: benches/compare/setup {}", self.tree.display());
+        Ok(())
     }
 }
 
@@ -145,6 +159,9 @@ async fn compare(args: Args) -> Result<()> {
     // A proxy accepts connections for a dead node, which would change how its death is detected.
     let can_delay = !args.modes.contains(&Mode::Kill);
     ensure!(args.round_trip.is_none() || can_delay, "--round-trip does not support the mode kill; pass --modes");
+    if args.peers.contains(&PeerName::Kafka) {
+        args.check_kafka(&tree)?;
+    }
     let wharf = systems.iter().find_map(|system| match system {
         System::Wharf(wharf) => Some(wharf),
         _ => None,

@@ -24,6 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOG_LINES: usize = 12;
 /// A channel blocks at this many unconfirmed messages. The default is 32, and a producer's window is 512.
 const RABBIT_TUNING: &str = "[{rabbit, [{quorum_commands_soft_limit, 512}]}].";
+/// The heap and garbage collector that Kafka's start scripts choose.
+const KAFKA_JVM: &str = "-Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 \
+                         -XX:+ExplicitGCInvokesConcurrent";
+/// Any 16 bytes in Base64.
+const KAFKA_CLUSTER_ID: &str = "d2hhcmYtY29tcGFyZS0wMQ";
 
 /// The ports of a run, on loopback.
 #[derive(Clone, Copy, Debug)]
@@ -211,6 +216,34 @@ impl Cluster {
         Ok(())
     }
 
+    /// Three Kafka nodes, each of which is a broker and a KRaft controller.
+    pub async fn start_kafka(&mut self, tree: &Tree, ports: Ports) -> Result<()> {
+        ports.check_free()?;
+        let java = || {
+            let mut command = tree.command(&tree.inside("kafka/bin/java"));
+            command.args(["-cp", &tree.inside("kafka/jars/*"), "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]);
+            // Each JVM is process 1 of its namespace, so all would use the same file in /tmp.
+            command.arg("-XX:-UsePerfData");
+            command
+        };
+        for number in 0..NODES {
+            let name = format!("kafka{}", number + 1);
+            let config = self.data.inside(&format!("{name}.properties"));
+            let settings = kafka_config(number, ports, &self.data.inside(&name));
+            fs::write(&config, settings).context("writing a configuration")?;
+            let format = ["kafka.tools.StorageTool", "format", "--cluster-id", KAFKA_CLUSTER_ID, "--config", &config];
+            let answer = java().args(format).output().await.context("running Kafka's storage tool")?;
+            ensure!(answer.status.success(), "formatting {name} failed: {}", String::from_utf8_lossy(&answer.stderr));
+            let mut command = java();
+            command.args(KAFKA_JVM.split(' ')).args(["kafka.Kafka", &config]);
+            self.spawn(name, command, true)?;
+        }
+        for port in ports.clients() {
+            listens(port).await?;
+        }
+        Ok(())
+    }
+
     fn spawn(&mut self, name: String, mut command: Command, node: bool) -> Result<()> {
         let log = self.data.path().join(format!("{name}.log"));
         let file = fs::File::create(&log).with_context(|| format!("creating {}", log.display()))?;
@@ -300,6 +333,19 @@ fn rabbit_config(host: &str) -> String {
     lines.extend((1..=NODES).map(|node| format!("cluster_formation.classic_config.nodes.{node} = r{node}@{host}")));
     lines.push(format!("cluster_formation.target_cluster_size_hint = {NODES}\n"));
     lines.join("\n")
+}
+
+/// The only limit that is raised is the size of a share group, which by default is 200 consumers.
+fn kafka_config(number: usize, ports: Ports, dir: &str) -> String {
+    let voters: Vec<_> = ports.peers().iter().enumerate().map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
+    let (client, controller) = (ports.clients()[number], ports.peers()[number]);
+    format!(
+        "node.id={number}\nprocess.roles=broker,controller\nlog.dirs={dir}\n\
+         listeners=PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{controller}\n\
+         controller.listener.names=CONTROLLER\ncontroller.quorum.voters={}\n\
+         group.share.max.size=1000\n",
+        voters.join(","),
+    )
 }
 
 /// Writes the Erlang cookie, which only these nodes on loopback use.

@@ -8,6 +8,7 @@ use crate::drive;
 use crate::figures::Figures;
 use crate::interrupt::Interrupt;
 use crate::mode::{Mode, Workload};
+use crate::peer::kafka::Kafka;
 use crate::peer::nats::Nats;
 use crate::peer::rabbit::Rabbit;
 use crate::peer::redis::Redis;
@@ -27,6 +28,8 @@ pub enum System {
     RabbitTuned,
     /// A stream with a consumer group. The primary confirms after its own fsync, without waiting for a replica.
     Redis,
+    /// A topic with a share group. A broker confirms when the in-sync replicas have the data, before it is on disk.
+    Kafka,
     Wharf(Wharf),
 }
 
@@ -47,6 +50,7 @@ impl System {
             System::Rabbit => "rabbitmq",
             System::RabbitTuned => "rabbitmq tuned",
             System::Redis => "redis",
+            System::Kafka => "kafka",
             System::Wharf(_) => "wharf",
         }
     }
@@ -99,6 +103,10 @@ impl System {
             System::Redis => {
                 cluster.start_redis(tree, ports).await?;
                 drive::run(&Redis::new(ports.clients()[0])?, cluster, workload).await
+            }
+            System::Kafka => {
+                cluster.start_kafka(tree, ports).await?;
+                drive::run(&Kafka::new(&ports.clients()), cluster, workload).await
             }
             System::Wharf(wharf) => {
                 cluster.start_wharf(wharf.program(), ports).await?;

@@ -53,6 +53,11 @@ impl Tree {
         Ok(DataDir { path })
     }
 
+    /// The path of an installed file, as a string for command lines.
+    pub fn inside(&self, below: &str) -> String {
+        self.root.join(below).display().to_string()
+    }
+
     /// An installed program.
     pub fn command(&self, program: &str) -> Command {
         let mut command = command_outside(Path::new(program));

@@ -2,6 +2,7 @@
 //!
 //! A peer's client is used as its documentation shows, with explicit acks, one for each package.
 
+pub mod kafka;
 pub mod nats;
 pub mod rabbit;
 pub mod redis;
@@ -30,6 +31,11 @@ pub trait Peer: Clone + Send + Sync + 'static {
         queue: usize,
         prefetch: usize,
     ) -> impl Future<Output = Result<Self::Consumer>> + Send;
+
+    /// Waits until consumers that have just connected can receive packages.
+    fn ready(&self, _consumers: &[Self::Consumer]) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
 }
 
 /// Resolves when a publish is confirmed or has failed.
