@@ -16,7 +16,7 @@ const maxRequests = 4
 // Each caller has its own deadline and retries, and is not affected by another's invalid item.
 type Coalescer[In, Out any] struct {
 	Conn *Conn
-	// Send makes one attempt. Unless it fails as a whole, it returns a result for each item.
+	// Send makes one attempt, which ends with ctx. Unless it fails as a whole, it returns a result for each item.
 	Send func(ctx context.Context, patience time.Duration, items []In) ([]Result[Out], error)
 
 	mu      sync.Mutex
@@ -65,6 +65,11 @@ func (c *Coalescer[In, Out]) Do(ctx context.Context, item In, weight Weight) (ou
 		}
 		m := &member[In, Out]{item: item}
 		r := c.join(m, weight, patience)
+		if r == nil {
+			err := c.sendAlone(ctx, patience, m)
+			out = m.Value
+			return err
+		}
 		select {
 		case <-r.done:
 		case <-ctx.Done():
@@ -79,9 +84,38 @@ func (c *Coalescer[In, Out]) Do(ctx context.Context, item In, weight Weight) (ou
 	return out, err
 }
 
+// sendAlone sends an item on its caller's goroutine, which saves waking another thread. As for a shared request, the
+// node sees neither the caller's deadline nor its metadata.
+func (c *Coalescer[In, Out]) sendAlone(caller context.Context, patience time.Duration, m *member[In, Out]) error {
+	defer c.handOver()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer context.AfterFunc(caller, cancel)()
+	if c.send(ctx, patience, m); m.Err != nil && caller.Err() != nil {
+		return Interrupted(caller, true)
+	}
+	return m.Err
+}
+
+// handOver ends a caller's turn as a sender.
+func (c *Coalescer[In, Out]) handOver() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.waiting) > 0 {
+		go c.drain()
+	} else {
+		c.senders--
+	}
+}
+
+// join adds an item to the next request. If no request is in flight, it returns nil, and the caller must call sendAlone.
 func (c *Coalescer[In, Out]) join(m *member[In, Out], weight Weight, patience time.Duration) *request[In, Out] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.senders == 0 {
+		c.senders++
+		return nil
+	}
 	if n := len(c.waiting); n == 0 || !c.waiting[n-1].weight.Add(weight) {
 		c.waiting = append(c.waiting, &request[In, Out]{weight: weight, done: make(chan struct{})})
 		if c.senders < maxRequests {

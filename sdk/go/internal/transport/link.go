@@ -26,6 +26,7 @@ const (
 	maxStreams       = 90                     // HTTP/2 proxies allow at least 100.
 	progressBytes    = 256                    // More than this in one tick is part of a message, not only HTTP/2 pings.
 	maxResponseBytes = 24 << 20               // A package with the largest payload, result and inputs.
+	windowBytes      = 8 << 20                // To adapt the flow control window, gRPC would follow every response with a ping.
 )
 
 func transferTime(bytes int) time.Duration { return time.Duration(bytes) * (time.Second / SlowestRate) }
@@ -65,6 +66,8 @@ func (c *Conn) newLink(addr string) *link {
 		grpc.WithContextDialer(l.dial),
 		grpc.WithTransportCredentials(c.identity.transport),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: handshakeLimit}),
+		grpc.WithStaticStreamWindowSize(windowBytes),
+		grpc.WithStaticConnWindowSize(windowBytes),
 		grpc.WithUserAgent("wharf-go"),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
 	)

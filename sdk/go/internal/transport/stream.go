@@ -39,6 +39,7 @@ type Stream struct {
 	caller  context.Context
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
+	unwatch func() bool // Saves the goroutine that would unregister the stream when its context ends.
 	learned bool
 
 	// Guarded by Conn.mu.
@@ -71,7 +72,7 @@ func (l *link) reserve(ctx context.Context, call Call) *Stream {
 	s.ctx, s.cancel = context.WithCancelCause(metadata.NewOutgoingContext(ctx, md))
 	l.streams[s] = struct{}{}
 	l.notify()
-	context.AfterFunc(s.ctx, func() {
+	s.unwatch = context.AfterFunc(s.ctx, func() {
 		l.conn.mu.Lock()
 		defer l.conn.mu.Unlock()
 		s.unregister()
@@ -86,6 +87,7 @@ func (s *Stream) unregister() {
 		c.current, c.doubted = nil, l.main
 	}
 	delete(l.streams, s)
+	s.unwatch()
 }
 
 func (s *Stream) start() error {
@@ -151,12 +153,13 @@ func (s *Stream) RecvMsg(response any) error {
 			}
 		}
 	}
+	if err == io.EOF || err == nil && !s.call.Desc.ServerStreams {
+		s.unregister()
+		s.cancel(nil)
+	}
 	c.mu.Unlock()
 	if err != nil && err != io.EOF {
 		return s.fail(err)
-	}
-	if err == io.EOF || !s.call.Desc.ServerStreams {
-		s.cancel(nil)
 	}
 	return err
 }

@@ -41,9 +41,30 @@ func TestOnlySafeRequestsAreRepeatedAfterAnUnknownOutcome(t *testing.T) {
 	}
 }
 
+func TestALoneCallerCanGiveUpWithoutAffectingLaterOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		coalescer := Coalescer[int, int]{Conn: &Conn{ctx: t.Context(), current: &link{}, reloadedAt: time.Now()}}
+		coalescer.Send = func(ctx context.Context, _ time.Duration, items []int) ([]Result[int], error) {
+			if items[0] == 0 {
+				<-ctx.Done()
+				return nil, Interrupted(ctx, true)
+			}
+			return []Result[int]{{Value: items[0]}}, nil
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := coalescer.Do(ctx, 0, Weight{Items: 1}); !errors.Is(err, context.DeadlineExceeded) || !fault.From(err).OutcomeUnknown {
+			t.Errorf("got %v, want a timeout with an unknown outcome", err)
+		}
+		if value, err := coalescer.Do(t.Context(), 1, Weight{Items: 1}); value != 1 || err != nil || coalescer.senders != 0 {
+			t.Errorf("got %d and %v, and %d senders remain", value, err, coalescer.senders)
+		}
+	})
+}
+
 func TestCallersShareARequestButNotTheirFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const impatient, withdrawn, invalid, callers = 0, 10, 11, 20
+		const impatient, withdrawn, invalid, callers = 1, 10, 11, 20
 		gate, sizes := make(chan struct{}), make(chan int, 2*callers)
 		coalescer := Coalescer[int, int]{Conn: &Conn{ctx: t.Context(), current: &link{}, reloadedAt: time.Now()}}
 		coalescer.Send = func(_ context.Context, _ time.Duration, items []int) ([]Result[int], error) {
