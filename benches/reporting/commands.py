@@ -27,7 +27,7 @@ def work(runner: Runner, concurrency: int, count: int) -> float:
     """The worker exits when it has emptied the sealed queue."""
     wharf = runner.wharf, f"--addr={HOST}:{runner.base_port}"
     with runner.node(runner.base_port, QUEUE):
-        runner.output(*wharf, "submit", QUEUE, "--lines", "-", stdin=lines(count))
+        runner.output(*wharf, "submit", QUEUE, "--lines", stdin=lines(count))
         runner.output(*wharf, "queue", "seal", QUEUE)
         return seconds_of(runner, *wharf, "work", QUEUE, "--exec=true", f"--concurrency={concurrency}")
 

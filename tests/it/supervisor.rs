@@ -285,6 +285,21 @@ async fn a_handler_dies_with_its_worker() {
     gone(&pid).await;
 }
 
+/// `pkill -9 wharf` kills the watchdog process too.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handler_dies_with_its_worker_and_the_watchdog() {
+    let ctx = one_node().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    submit(&ctx, QUEUE, 1).await;
+    let file = ctx.cluster.dir().join("program");
+    let watchdog = "$(grep -l \"^PPid:.$PPID$\" /proc/[0-9]*/status | cut -d/ -f3 | grep -vx $$)";
+    let exec = format!("echo pid $$ > {}; kill -9 {watchdog} $PPID; exec sleep 600", file.display());
+    let args = ["work", "--queue", QUEUE, "--exec", &exec];
+    let _worker = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join("work.log"));
+    gone(&line_of(&file, "pid ").await).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_to_the_worker_and_its_handler_releases_the_package() {
     let ctx = one_node().await;

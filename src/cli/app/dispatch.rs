@@ -165,7 +165,7 @@ pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalB
         Command::Logs(command) => boxed!(command.run(target).await),
         Command::Watch(command) => boxed!(command.run(&client()?).await),
         Command::Work(command) => boxed!(command.run(&client()?).await),
-        Command::Watchdog => boxed!(work::watchdog::run().await),
+        Command::Watchdog => boxed!(work::watchdog::run()),
         Command::Queue(command) => boxed!(command.run(&client()?).await),
         Command::Schedule(command) => boxed!(command.run(&client()?).await),
         Command::Group(command) => boxed!(command.run(&client()?).await),

@@ -29,6 +29,9 @@ impl Children {
 
     pub async fn read(&self) -> Result<Vec<NewPackage>, Failure> {
         let Some(path) = self.path().map(Path::to_owned) else { return Ok(Vec::new()) };
+        if path.metadata().is_ok_and(|file| file.is_file() && file.len() == 0) {
+            return Ok(Vec::new());
+        }
         tokio::task::spawn_blocking(move || read(&path)).await?.map_err(|error| {
             let line = error.line.map(|line| format!("line {line}: ")).unwrap_or_default();
             Failure::new(format!("{VARIABLE}: {line}{}", error.message)).with_code("children")

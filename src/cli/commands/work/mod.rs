@@ -9,6 +9,7 @@ mod program;
 mod reports;
 mod restarts;
 mod service;
+mod shell;
 mod supervisor;
 pub mod watchdog;
 

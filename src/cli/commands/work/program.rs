@@ -6,7 +6,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::Child;
 use tokio::time::timeout;
 use wharf_base::types::limits;
 use wharf_client::worker::RunLog;
@@ -16,6 +15,7 @@ use super::children::{self, Children};
 use super::log_sink::{LogSink, Stream};
 use super::reports::Reports;
 use super::service::status_text;
+use super::shell::Shell;
 use super::{NOT_RUN, RESULT_TOO_LARGE, Stop, endpoint, environment, watchdog};
 use crate::input::security;
 use crate::output;
@@ -112,9 +112,9 @@ impl Program {
         children: &Children,
         reports: &Reports,
         inputs: Option<&std::path::Path>,
-    ) -> std::io::Result<Child> {
-        let mut command = tokio::process::Command::new("sh");
-        watchdog::bind(command.args(["-c", &self.command]));
+    ) -> std::io::Result<(Shell, Group)> {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", &self.command]);
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
@@ -134,15 +134,17 @@ impl Program {
             .env("WHARF_REDELIVERIES", delivery.redeliveries.to_string())
             .envs(reports.variables())
             .envs(inputs.map(|path| (environment::INPUTS, path)))
-            .envs(children.path().map(|path| (children::VARIABLE, path)))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            // Ctrl-C must only drain this process, so that running commands can finish.
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
+            .envs(children.path().map(|path| (children::VARIABLE, path)));
+        start(command)
     }
+}
+
+/// The command gets its own process group, so that Ctrl-C only drains this process, and running commands can finish.
+/// Dropping the group kills it. Killing only sh would leave its children running.
+fn start(command: std::process::Command) -> std::io::Result<(Shell, Group)> {
+    let shell = Shell::start(command)?;
+    let group = Group::new(Some(shell.id));
+    Ok((shell, group))
 }
 
 impl Finished {
@@ -211,22 +213,17 @@ fn message(cause: &str, stderr: &str) -> String {
 
 /// Writes the payload to the command and collects its output, until it exits.
 async fn finish(
-    mut child: Child,
+    (shell, group): (Shell, Group),
     payload: bytes::Bytes,
     log_sink: &LogSink,
     tail: &mut Vec<u8>,
     log: RunLog,
 ) -> Result<Finished, Failure> {
-    // Dropping this kills the whole process group. Killing only sh would leave its children running.
-    let group = Group::new(child.id());
-    let stdin = child.stdin.take();
+    let Shell { id: _, mut stdin, stdout, stderr, exit } = shell;
     let feed = async move {
-        if let Some(mut stdin) = stdin {
-            // A program need not read its payload.
-            let _ = stdin.write_all(&payload).await;
-        }
+        // A program need not read its payload.
+        let _ = stdin.write_all(&payload).await;
     };
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let mut output = Vec::new();
     let problem = |error: std::io::Error| Failure::new(format!("cannot read from the command: {error}"));
     let status = {
@@ -234,7 +231,7 @@ async fn finish(
             async { tokio::join!(read_all(stdout, &mut output), forward_stderr(stderr, log_sink, tail, log)).0 };
         let mut pipes = std::pin::pin!(futures::future::maybe_done(pipes));
         let status = tokio::select! {
-            status = child.wait() => status.map_err(problem)?,
+            status = exit => status?.map_err(problem)?,
             never = async { tokio::join!(feed, pipes.as_mut(), std::future::pending()).2 } => never,
         };
         if timeout(AFTER_EXIT, pipes.as_mut()).await.is_ok() {
@@ -252,12 +249,10 @@ async fn finish(
 }
 
 /// Reads at most one byte more than the limit, which is enough to detect an oversized result.
-async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> std::io::Result<()> {
-    if let Some(from) = from {
-        let mut from = from.take(MAX_OUTPUT + 1);
-        // Unlike `read_to_end`, this is cancel safe.
-        while from.read_buf(output).await? > 0 {}
-    }
+async fn read_all(from: impl AsyncRead + Unpin, output: &mut Vec<u8>) -> std::io::Result<()> {
+    let mut from = from.take(MAX_OUTPUT + 1);
+    // Unlike `read_to_end`, this is cancel safe.
+    while from.read_buf(output).await? > 0 {}
     Ok(())
 }
 
@@ -265,8 +260,7 @@ async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) ->
 const STDERR_TAIL_BYTES: usize = 32 << 10;
 
 /// Forwards standard error, and keeps its end for the failure message and the run's log.
-async fn forward_stderr(from: Option<impl AsyncRead + Unpin>, log_sink: &LogSink, tail: &mut Vec<u8>, mut log: RunLog) {
-    let Some(from) = from else { return };
+async fn forward_stderr(from: impl AsyncRead + Unpin, log_sink: &LogSink, tail: &mut Vec<u8>, mut log: RunLog) {
     let keep = |bytes: &[u8]| {
         // Writing to it cannot fail.
         let _ = std::io::Write::write_all(&mut log, bytes);
@@ -363,7 +357,7 @@ impl Drop for Group {
 
 #[cfg(test)]
 mod tests {
-    use tokio::process::Command;
+    use std::process::Command;
 
     use super::*;
 
@@ -380,15 +374,9 @@ mod tests {
     }
 
     async fn finished(command: &str, payload: &'static [u8]) -> Finished {
-        let child = Command::new("sh")
-            .arg("-c")
-            .arg(command)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", command]);
+        let child = start(shell).unwrap();
         finish(child, bytes::Bytes::from_static(payload), &LogSink::Inherit, &mut Vec::new(), RunLog::default())
             .await
             .unwrap()

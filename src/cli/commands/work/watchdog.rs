@@ -11,7 +11,6 @@ use std::process::{ChildStdin, Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, kill_process_group, wait};
-use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 use wharf_base::platform::is_portable;
 
@@ -38,18 +37,20 @@ fn this_binary() -> Command {
 pub fn bind(command: &mut tokio::process::Command) {
     #[cfg(target_os = "linux")]
     if !is_portable() {
-        use rustix::process::{getpid, getppid, set_parent_process_death_signal};
-        let parent = getpid();
-        let in_child = move || {
-            set_parent_process_death_signal(Some(Signal::KILL))?;
-            // The parent can have exited before that call.
-            if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
-        };
+        let parent = rustix::process::getpid();
         #[expect(unsafe_code, reason = "it only makes system calls, which is safe between fork and exec")]
         unsafe {
-            command.pre_exec(in_child)
+            command.pre_exec(move || die_with(parent))
         };
     }
+}
+
+/// The child's part of [`bind`]. It only makes system calls.
+#[cfg(target_os = "linux")]
+pub fn die_with(parent: Pid) -> io::Result<()> {
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The parent can have exited before that call.
+    if rustix::process::getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
 }
 
 pub fn start_watchdog() -> io::Result<()> {
@@ -78,12 +79,11 @@ fn send(line: &str) {
 }
 
 /// The watchdog process.
-pub async fn run() -> anyhow::Result<Exit> {
+pub fn run() -> anyhow::Result<Exit> {
     // A service manager sends SIGTERM to every process, and the worker then keeps running while it drains.
     let _ignored = signal(SignalKind::terminate())?;
     let mut groups = BTreeSet::new();
-    let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    while let Ok(Some(line)) = lines.next_line().await {
+    for line in io::stdin().lines().map_while(Result::ok) {
         match line.parse::<i32>() {
             // Killing group 1 would signal every process.
             Ok(group @ 2..) => groups.insert(group),
