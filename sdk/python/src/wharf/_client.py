@@ -215,7 +215,7 @@ class Client:
             middleware: Wraps each call that submits packages. The first is the outermost.
             options: See `ConnectOptions`.
         """
-        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware))
+        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware), blocks=True)
 
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)

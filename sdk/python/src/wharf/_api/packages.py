@@ -15,6 +15,7 @@ from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.nodes import method_of
 from .._transport.operation import Operation
+from .._transport.submit import invoke_submit
 from ..errors import Error, IdConflict, UsageError
 from ..types import Event, NewMessage, NewPackage, Package, PackageOptions, Receipt, State
 from .feed import Feed
@@ -65,18 +66,14 @@ def submit(
 
 def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:
     try:
-        response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
+        response = yield from invoke_submit(context, request, proto.SubmitResponse, timeout)
     except IdConflict:
         if not marks.remove_unset(request.packages[0]):
             raise
-        response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout, _rejection)
+        response = yield from invoke_submit(context, request, proto.SubmitResponse, timeout)
         if not response.results[0].duplicate:
             raise
     return to_receipt(response.results[0])
-
-
-def _rejection(response: proto.SubmitResponse) -> proto.Status:
-    return response.results[0].error
 
 
 def call(

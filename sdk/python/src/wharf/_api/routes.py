@@ -8,6 +8,7 @@ from .._convert import Duration, to_dict
 from .._middleware import submitting
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
+from .._transport.submit import invoke_submit
 from ..errors import Error, UsageError
 from ..types import Message, NewPackage, PackageOptions, Receipt, Route, _build
 from .feed import Feed
@@ -35,7 +36,7 @@ def publish(
             fill_package(request.package, "", package.payload, package.options, trace)
             request.package.id = id
             try:
-                response = yield from invoke(context, request, proto.PublishResponse, Repeat.IDEMPOTENT, timeout)
+                response = yield from invoke_submit(context, request, proto.PublishResponse, timeout)
             except Error as error:
                 error.metadata.setdefault("id", id)
                 raise

@@ -8,7 +8,6 @@ import json
 import logging
 import os
 import socket
-import sys
 import threading
 from contextlib import suppress
 from dataclasses import replace
@@ -16,21 +15,19 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any
 
-import grpc
 from google.protobuf.message import Message
 
 from .. import _frames, proto
-from .._clock import monotonic, wall_clock_lag
+from .._clock import monotonic
 from .._config import Config
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_transfer, serialize
-from .._transport.node import BATCH_BYTES
-from .._transport.nodes import Nodes, method_of
+from .._transport.nodes import Nodes
 from .._transport.operation import run
+from .._transport.submit import invoke_submit, rejection
 from ..errors import Error, Unavailable
 from . import frames, process
 
-BLOCKING_SECONDS = 1.0
 POST_SECONDS = 5.0
 MAX_CLUSTERS = 32
 
@@ -64,8 +61,8 @@ class Calls:
     def transfer[R: Message](self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
         """Like `call`, for a payload of any size. The timeout ends the retries, but does not interrupt an attempt."""
         if not self._relays():
-            rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
-            return run(invoke_transfer(Context(self.nodes, timeout), request, response, repeat, rejection))
+            refusal = rejection if isinstance(request, proto.SubmitRequest) else None
+            return run(invoke_transfer(Context(self.nodes, timeout), request, response, repeat, refusal))
         return self._relay(_pack(frames.TRANSFER, request, repeat, timeout), response)
 
     def _relay[R: Message](self, data: bytes, response: type[R]) -> R:
@@ -89,35 +86,10 @@ class Calls:
         return response.FromString(body)
 
     def _call_directly[R: Message](self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
-        """A publish first tries a blocking call. It starts no thread, and takes half the CPU time of `invoke`."""
-        rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
-        nodes, deadline, unknown = self.nodes, monotonic() + timeout, False
-        publishes = rejection or isinstance(request, proto.PublishRequest)
-        may_block = "gevent.monkey" not in sys.modules and not nodes.needs_search()
-        if publishes and may_block and len(data := serialize(request)) <= BATCH_BYTES:
-            node, limit = nodes.pick(), min(BLOCKING_SECONDS, timeout / 2) + wall_clock_lag()
-            method: Any = node.channel.unary_unary(method_of(request))
-            try:
-                data, call = method.with_call(data, timeout=limit, metadata=nodes.metadata(node))
-            except BaseException as failed:
-                if not isinstance(failed, grpc.RpcError):  # A signal handler has interrupted the call.
-                    nodes.abandoned(node)
-                    raise
-                if failed.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-                    nodes.abandoned(node)
-                unknown = status.from_call(failed, node.address).outcome_unknown
-            else:
-                nodes.succeeded(node, call)
-                result = response.FromString(data)
-                if rejection is None or not rejection(result).code:
-                    return result
-                unknown = status.from_status(rejection(result)).outcome_unknown
-            timeout = deadline - monotonic()
-        try:
-            return run(invoke(Context(nodes, timeout), request, response, repeat, rejection=rejection))
-        except Error as error:
-            error.outcome_unknown |= unknown
-            raise
+        context = Context(self.nodes, timeout, blocks=True)
+        if isinstance(request, proto.SubmitRequest | proto.PublishRequest):
+            return run(invoke_submit(context, request, response))
+        return run(invoke(context, request, response, repeat))
 
     def post(self, request: Message) -> None:
         """Makes an idempotent call without waiting, if this process relays its calls. Posts keep their order."""
@@ -185,7 +157,3 @@ def _pack(kind: int, request: Message, repeat: Repeat, timeout: float) -> bytes:
 
 def response_type(request: Message) -> Any:
     return getattr(proto, request.DESCRIPTOR.name.removesuffix("Request") + "Response")
-
-
-def _rejection(response: Any) -> Any:
-    return response.results[0].error

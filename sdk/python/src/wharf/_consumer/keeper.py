@@ -30,6 +30,7 @@ from . import calls, frames, process
 
 RENEWALS_PER_EXPIRY = 4
 PARALLEL_DELETIONS = 16
+EXIT_SECONDS = 1.0
 
 
 class _Channel:
@@ -84,7 +85,7 @@ def _broadcast(kind: int) -> list[_Channel]:
 @atexit.register
 def _end_all() -> None:
     """In a container, the connection process does not outlive the application."""
-    deadline = monotonic() + calls.BLOCKING_SECONDS
+    deadline = monotonic() + EXIT_SECONDS
     for channel in _broadcast(frames.CLOSE):
         process.readable([channel.socket.fileno()], deadline - monotonic())
 

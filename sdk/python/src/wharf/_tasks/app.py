@@ -199,7 +199,7 @@ class App:
         """Runs the middleware once, and yields the final queue and a submit that can be repeated."""
         identified = NewPackage(package.queue, package.payload, **_with_id(package.options))
         with submitting(context.middleware, [identified]) as (final,):
-            plain = Context(context.nodes, context.timeout)
+            plain = Context(context.nodes, context.timeout, blocks=context.blocks)
             yield final.queue, partial(packages.submit, plain, final.queue, final.payload, **final.options)
 
     def _create_missing(self, queue: str, error: QueueNotFound) -> None:

@@ -5,6 +5,7 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 import grpc
 from google.protobuf.message import Message
@@ -15,6 +16,7 @@ from .._convert import Duration, seconds
 from .._middleware import SubmitMiddleware
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
 from . import search, status
+from .attempt import Attempt
 from .backoff import Backoff
 from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
 from .nodes import Nodes, method_of
@@ -40,6 +42,12 @@ class Context:
     nodes: Nodes
     timeout: float
     middleware: tuple[SubmitMiddleware, ...] = ()
+    blocks: bool = False
+    """The operations run on their callers' threads, and not under asyncio."""
+
+
+type Start = Callable[[Node, str, bytes, float, Signal], Operation[Any]]
+"""Starts an `Attempt` with a method, a request and a timeout. It returns None to leave that to grpcio."""
 
 
 class Repeat(enum.Enum):
@@ -121,7 +129,7 @@ def invoke[R: Message](
     """
     limit = context.timeout if timeout is None else seconds(timeout)
     per_attempt = math.inf if repeat is Repeat.NEVER else ATTEMPT_SECONDS
-    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection))
+    return (yield from retry(context.nodes, request, response, repeat, limit, per_attempt, rejection))
 
 
 def invoke_waiting[R: Message](
@@ -130,7 +138,7 @@ def invoke_waiting[R: Message](
     """Makes a call that waits for `subject` to finish. By default there is no timeout."""
     limit = math.inf if timeout is None else seconds(timeout)
     try:
-        return (yield from _retry(context.nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS))
+        return (yield from retry(context.nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS))
     except DeadlineExceeded as error:
         late = DeadlineExceeded(f"{subject} did not finish within {limit:g}s", outcome_unknown=error.outcome_unknown)
         late.reason = "DEADLINE"
@@ -142,10 +150,10 @@ def invoke_transfer[R: Message](
 ) -> Operation[R]:
     """Makes a call with a payload of any size. The timeout ends the retries, but an attempt is like a long wait."""
     nodes, limit = context.nodes, context.timeout
-    return _retry(nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS, rejection, interrupts=False)
+    return retry(nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS, rejection, interrupts=False)
 
 
-def _retry[R: Message](
+def retry[R: Message](
     nodes: Nodes,
     request: Message,
     response: type[R],
@@ -154,6 +162,7 @@ def _retry[R: Message](
     per_attempt: float,
     rejection: Callable[[R], proto.Status] | None = None,
     interrupts: bool = True,
+    first: Start | None = None,
 ) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
@@ -166,24 +175,21 @@ def _retry[R: Message](
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
             started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
-            call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+            try:
+                call: Any = first and (yield from first(node, method, data, allowed, signal))
+                first = None
+                call = call or nodes.start(node, method, data, None if allowed == math.inf else allowed)
+                has_ended = yield from _await(nodes, node, call, signal, started, repeat, waits)
+            finally:
+                node.long_calls.discard(signal)
+                node.sharing.callers.discard(signal)
         except UsageError as closed:
             raise retries.final(closed) from None
-        error = None
-        try:
-            call.add_done_callback(signal.set)
-            while not call.done():
-                yield signal, POLL_SECONDS
-                if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
-                    error = status.unresponsive(node.address)
-                    break
-        finally:
-            if not waits and not search.has_answered(call) and monotonic() - started >= search.STAGGER:
-                nodes.abandoned(node)
-            call.cancel()
-            node.long_calls.discard(signal)
-        if error is not None:
+        if not has_ended:
+            error: Error = status.unresponsive(node.address)
             nodes.timed_out(node, started)
+        elif isinstance(call, Attempt) and call.is_void:
+            continue
         elif call.code() is grpc.StatusCode.OK:
             nodes.succeeded(node, call)
             result = response.FromString(call.result())
@@ -203,3 +209,21 @@ def _retry[R: Message](
         if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
             per_attempt *= SLOW_COMMIT_FACTOR
         yield from retries.pause(error)
+
+
+def _await(
+    nodes: Nodes, node: Node, call: Any, signal: Signal, started: float, repeat: Repeat, waits: bool
+) -> Operation[bool]:
+    """Returns whether the attempt has ended by itself, or else the node has turned out to be dead."""
+    try:
+        if not isinstance(call, Attempt):
+            call.add_done_callback(signal.set)
+        while not call.done():
+            yield call if isinstance(call, Attempt) else signal, POLL_SECONDS
+            if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
+                return False
+        return True
+    finally:
+        if not waits and monotonic() - started >= search.STAGGER and not search.has_answered(call):
+            nodes.abandoned(node)
+        call.cancel()

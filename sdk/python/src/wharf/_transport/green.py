@@ -15,6 +15,11 @@ def prepare() -> None:
         raise UsageError("grpcio does not support eventlet's threads; use gevent, or monkey_patch(thread=False)")
 
 
+def is_patched() -> bool:
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    return bool((gevent and gevent.is_anything_patched()) or (eventlet and eventlet.already_patched))
+
+
 @cache
 def _use_gevent() -> None:
     import_module("grpc.experimental.gevent").init_gevent()

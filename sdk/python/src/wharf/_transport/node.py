@@ -7,9 +7,11 @@ from typing import Any
 import grpc
 
 from .._config import Config
-from .._version import __version__
 from . import green
 from .credentials import Credentials
+from .direct import Direct
+from .headers import MAX_HEADER_BYTES, USER_AGENT
+from .sharing import Sharing
 
 MAX_MESSAGE_BYTES = 16 << 20
 BATCH_BYTES = 256 << 10
@@ -43,13 +45,17 @@ class Node:
         self.extras: weakref.WeakSet[Node] = weakref.WeakSet()
         """Further connections for the long calls that exceed the limit of this one."""
         self.extra_of = extra_of
+        self.has_served = False
+        self.sharing = Sharing(BATCH_BYTES)
+        self.direct = Direct(config, credentials, address, HANDSHAKE_SECONDS)
+        weakref.finalize(self, setattr, self.direct, "is_wanted", False).atexit = False
         # gRPC sends a keepalive only while it receives nothing, so a slow download is safe. During an upload, the
         # keepalive waits behind the data.
         longest_upload_ms = 1000 * MAX_MESSAGE_BYTES // SLOW_LINK_BYTES_PER_SECOND
         ping_timeout_ms = longest_upload_ms if lane is Lane.UPLOADS else 5_000
         options = [
             ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES + (1 << 20)),
-            ("grpc.max_metadata_size", 64 << 10),
+            ("grpc.max_metadata_size", MAX_HEADER_BYTES),
             ("grpc.keepalive_time_ms", 3_000),
             ("grpc.keepalive_timeout_ms", ping_timeout_ms),
             # This timeout also applies to the pings that size the flow control window. Their replies would wait
@@ -65,13 +71,17 @@ class Node:
             ("grpc.service_config_disable_resolution", 1),
             # Otherwise every connection to a name would go to its first address, even if that node is cut off.
             ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
-            ("grpc.primary_user_agent", f"wharf-python/{__version__}"),
+            ("grpc.primary_user_agent", USER_AGENT),
         ]
         if config.tls:
             tls = grpc.ssl_channel_credentials(credentials.roots, credentials.key, credentials.cert)
             self.channel = grpc.secure_channel(f"dns:///{address}", tls, options)
         else:
             self.channel = grpc.insecure_channel(f"dns:///{address}", options)
+
+    def close(self) -> None:
+        self.channel.close()
+        self.direct.close()
 
     def is_connecting(self) -> bool:
         """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""

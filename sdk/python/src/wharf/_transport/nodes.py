@@ -22,8 +22,9 @@ from .. import proto
 from .._clock import monotonic, wall_clock_lag
 from .._config import Config
 from ..errors import Error, Unavailable, UsageError
-from . import status
+from . import direct, status
 from .credentials import CredentialFiles, Credentials, accepted_files
+from .http2 import Call
 from .node import MAX_LONG_CALLS, Lane, Node
 from .operation import Signal
 from .probe import PROBE_TIMEOUT, Probe
@@ -153,7 +154,7 @@ class Nodes:
             self._closed, self._search = True, None
             nodes, self._open = list(self._all), {}
         for node in nodes:
-            node.channel.close()
+            node.close()
 
     def metadata(self, node: Node, with_token: bool = True) -> tuple[tuple[str, str], ...]:
         pairs = []
@@ -175,11 +176,21 @@ class Nodes:
                 raise UsageError("the client is closed") from None
             raise
 
+    def start_directly(self, node: Node, method: str, request: bytes, timeout: float) -> Call | None:
+        """Starts an attempt that blocks its caller. Returns None if the direct connection cannot take it now."""
+        if not node.has_served or not direct.is_supported():
+            return None
+        metadata = self.metadata(node)
+        call = node.direct.start(method, metadata, request, timeout)
+        if call is None and self._following_since is None:  # A node that is about to be left is not worth a handshake.
+            node.direct.open(metadata)
+        return call
+
     def ask_status(self, node: Node, timeout: float, with_token: bool = True) -> Any:
         return self.start(node, _GET_STATUS, b"", timeout, with_token)
 
     def succeeded(self, node: Node, call: Any) -> None:
-        self._was_accepted = True
+        self._was_accepted = node.has_served = True
         if self._current is None:
             with self._lock:
                 if self._search is None and self._is_open(node):

@@ -1,48 +1,73 @@
 """Runs one implementation of each client call either blocking or under asyncio.
 
-An operation is a generator. To wait, it yields a signal and a timeout, and it checks for itself what has happened when
-it resumes. It is closed if the caller is interrupted or cancelled, so `finally` blocks can cancel gRPC calls.
+An operation is a generator. To wait, it yields a `Waitable` and a timeout, and it checks for itself what has happened
+when it resumes. It is closed if the caller is interrupted or cancelled, so `finally` blocks can cancel gRPC calls.
 """
 
 import asyncio
 import threading
-from collections.abc import Callable, Generator
+import time
+from collections.abc import Generator
 from contextlib import closing, suppress
-from typing import cast
+from typing import Protocol, cast
+
+
+class Waitable(Protocol):
+    def wait(self, timeout: float) -> None: ...
+
+    async def wait_async(self, timeout: float) -> None: ...
 
 
 class Signal:
     """An event that any thread can set, and that one thread or task waits for. Waiting resets it."""
 
     def __init__(self) -> None:
-        self._event = threading.Event()
-        self._wake: Callable[[], object] | None = None
+        self._unset = threading.Lock()  # A `threading.Event` takes ten times as long to create and wait for.
+        self._unset.acquire()
+        self._woken: asyncio.Future[None] | None = None
 
     def set(self, _source: object = None) -> None:
-        self._event.set()
-        if wake := self._wake:
-            with suppress(RuntimeError):  # The event loop has closed.
-                wake()
+        with suppress(RuntimeError):  # It is set already, or the event loop has closed.
+            self._unset.release()
+            if (woken := self._woken) is None:
+                return
+            if (loop := woken.get_loop()) is asyncio._get_running_loop():
+                _wake(woken)
+            else:
+                loop.call_soon_threadsafe(_wake, woken)
 
     def wait(self, timeout: float) -> None:
-        self._event.wait(timeout)
-        self._event.clear()
+        self._unset.acquire(timeout=max(timeout, 0))
 
     async def wait_async(self, timeout: float) -> None:
         loop = asyncio.get_running_loop()
-        woken = asyncio.Event()
-        self._wake = lambda: loop.call_soon_threadsafe(woken.set)
-        timer = loop.call_later(timeout, woken.set)
+        woken = self._woken = loop.create_future()
+        timer = loop.call_later(timeout, _wake, woken)
         try:
-            if not self._event.is_set():
-                await woken.wait()
+            if self._unset.locked():
+                await woken
         finally:
-            self._wake = None
+            self._woken = None
             timer.cancel()
-        self._event.clear()
+        self._unset.acquire(blocking=False)
 
 
-type Operation[T] = Generator[tuple[Signal, float], None, T]
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)
+
+
+class Turn:
+    """Lets the other runnable threads or tasks go first."""
+
+    def wait(self, timeout: float) -> None:
+        time.sleep(0)
+
+    async def wait_async(self, timeout: float) -> None:
+        await asyncio.sleep(0)
+
+
+type Operation[T] = Generator[tuple[Waitable, float], None, T]
 
 
 def sleep(seconds: float) -> Operation[None]:
@@ -53,17 +78,17 @@ def run[T](operation: Operation[T]) -> T:
     with closing(operation):
         while True:
             try:
-                signal, timeout = next(operation)
+                waitable, timeout = next(operation)
             except StopIteration as stop:
                 return cast(T, stop.value)
-            signal.wait(timeout)
+            waitable.wait(timeout)
 
 
 async def run_async[T](operation: Operation[T]) -> T:
     with closing(operation):
         while True:
             try:
-                signal, timeout = next(operation)
+                waitable, timeout = next(operation)
             except StopIteration as stop:
                 return cast(T, stop.value)
-            await signal.wait_async(timeout)
+            await waitable.wait_async(timeout)

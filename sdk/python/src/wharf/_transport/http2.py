@@ -1,0 +1,274 @@
+"""A minimal HTTP/2 client (RFC 9113) for unary gRPC calls, one at a time, on the caller's thread.
+
+It never waits for flow control: it declines a request that does not fit the peer's windows. It never resets a stream
+either: a call that ends without its response, for whatever reason, closes the connection.
+"""
+
+import binascii
+import select
+import socket
+import ssl
+import struct
+import threading
+from contextlib import suppress
+from typing import NoReturn
+
+import grpc
+from hpack import HPACKError
+
+from . import headers
+from .attempt import Attempt
+
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
+END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY = 0x1, 0x1, 0x4, 0x8, 0x20
+HEADER_TABLE_SIZE, ENABLE_PUSH, INITIAL_WINDOW_SIZE = 1, 2, 4
+
+MAX_FRAME_BYTES = 16_384
+"""The size that every peer must accept."""
+DEFAULT_WINDOW = 65_535
+RECEIVE_WINDOW = 16 << 20
+"""A stream's window is never refilled, so this is also the limit of a response."""
+MAX_UNSENT_BYTES = 1 << 20
+LAST_STREAM = 2**31 - 1
+
+_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_HEAD = struct.Struct(">IBI")  # The length and type, the flags, and the stream.
+_SETTING = struct.Struct(">HI")
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+# `SSLSocket.shutdown` first turns TLS off, so that another thread could send plaintext.
+_shutdown = socket.socket.shutdown
+
+
+class _ProtocolError(Exception):
+    pass
+
+
+def _frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
+
+
+def _number(payload: bytes) -> int:
+    return int.from_bytes(payload[:4]) & LAST_STREAM
+
+
+def _content(flags: int, payload: bytes) -> bytes:
+    return payload[1 : len(payload) - payload[0]] if flags & PADDED and payload else payload
+
+
+class Call(Attempt):
+    """Holds its connection until `cancel`, which must also follow a response."""
+
+    def __init__(self, connection: Connection, timeout: float) -> None:
+        super().__init__(timeout)
+        self.headers: headers.Headers | None = None
+        self.body = bytearray()
+        self.has_ended = False
+        """The peer has ended the stream, so the connection can carry another."""
+        self._connection = connection
+
+    def wait(self, timeout: float) -> None:
+        self._connection.exchange(self.within_deadline(timeout))
+
+    async def wait_async(self, timeout: float) -> NoReturn:
+        raise NotImplementedError("it would block the event loop")
+
+    def cancel(self) -> None:
+        self._connection.release(self)
+
+
+class Connection:
+    """Safe to use from several threads. The last reference closes the socket, when no thread can be using it."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._socket = channel
+        self.is_open = True
+        """Whether further calls can start."""
+        self._in_use = threading.Lock()
+        self._call: Call | None = None
+        self._stream = -1
+        self._window = self._stream_window = DEFAULT_WINDOW
+        self._consumed = 0
+        self._received = b""
+        self._block, self._block_flags = b"", 0
+        self._poll = select.poll()
+        self._poll.register(channel, select.POLLIN)
+        channel.setblocking(False)
+        settings = {HEADER_TABLE_SIZE: 0, ENABLE_PUSH: 0, INITIAL_WINDOW_SIZE: RECEIVE_WINDOW}
+        self._unsent = bytearray(_PREFACE)
+        self._unsent += _frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*each) for each in settings.items()))
+        self._unsent += _frame(WINDOW_UPDATE, 0, 0, RECEIVE_WINDOW.to_bytes(4))
+
+    def __del__(self) -> None:
+        self._socket.close()
+
+    def start(self, block: bytes, message: bytes, timeout: float) -> Call | None:
+        """Returns None, and sends nothing, if the connection is busy or closed or the request does not fit."""
+        if not self._in_use.acquire(blocking=False):
+            return None
+        try:
+            self._catch_up()
+            block += headers.encode_timeout(timeout)
+            body = b"\0" + len(message).to_bytes(4) + message
+            if self.is_open and len(block) <= MAX_FRAME_BYTES and len(body) <= min(self._window, self._stream_window):
+                self._add_request(block, body)
+                call = self._call = Call(self, timeout)
+                return call
+        except BaseException:
+            self.close()
+            self._in_use.release()
+            raise
+        self._in_use.release()
+        return None
+
+    def release(self, call: Call) -> None:
+        if not call.has_ended or self._unsent or self._stream == LAST_STREAM:
+            self.close()
+        self._call = None
+        self._in_use.release()
+
+    def keep_alive(self) -> None:
+        """Answers the peer's pings, unless a call is doing that."""
+        if self._in_use.acquire(blocking=False):
+            self._catch_up()
+            self._in_use.release()
+
+    def await_call(self) -> None:
+        """After a GOAWAY, the call in progress still gets its response."""
+        with self._in_use:
+            pass
+
+    def close(self) -> None:
+        """A call in progress fails."""
+        self.is_open = False
+        with suppress(OSError):
+            _shutdown(self._socket, socket.SHUT_RDWR)
+
+    def exchange(self, timeout: float) -> bool:
+        """Writes what it can, and reads once. Returns whether anything has arrived within the timeout.
+
+        An exception of a signal handler passes through, even if it is an `OSError` such as `TimeoutError`.
+        """
+        if self._unsent:
+            self._write()
+        if not self._poll.poll(1000 * timeout):
+            return False
+        try:
+            data = self._socket.recv(1 << 16)  # This exceeds a TLS record, so nothing stays buffered.
+        except _WOULD_BLOCK:
+            return False
+        except OSError as error:
+            return self._break(error)
+        if not data:
+            return self._break("the connection was closed")
+        try:
+            self._read_frames(data)
+        except (_ProtocolError, HPACKError, binascii.Error, struct.error) as error:
+            return self._break(f"invalid HTTP/2: {error}")
+        if self._unsent:
+            self._write()
+        return True
+
+    def _catch_up(self) -> None:
+        while self.is_open and self.exchange(0):
+            pass
+
+    def _break(self, cause: object) -> bool:
+        if isinstance(cause, OSError) and cause.errno is None:  # No system call has raised it.
+            raise cause
+        self.close()
+        if self._call is not None:
+            self._call.fail(grpc.StatusCode.UNAVAILABLE, str(cause))
+        return False
+
+    def _add_request(self, block: bytes, body: bytes) -> None:
+        self._stream += 2
+        self._window -= len(body)
+        self._unsent += _frame(HEADERS, END_HEADERS, self._stream, block)
+        for start in range(0, len(body), MAX_FRAME_BYTES):
+            end = start + MAX_FRAME_BYTES
+            self._unsent += _frame(DATA, END_STREAM if end >= len(body) else 0, self._stream, body[start:end])
+
+    def _write(self) -> None:
+        try:
+            del self._unsent[: self._socket.send(self._unsent)]
+        except _WOULD_BLOCK:
+            pass
+        except OSError as error:
+            if error.errno is None:
+                raise
+            self._unsent.clear()  # The peer may have answered before it closed, so reading decides the outcome.
+            self.is_open = False
+        self._poll.modify(self._socket, select.POLLIN | select.POLLOUT if self._unsent else select.POLLIN)
+
+    def _read_frames(self, data: bytes) -> None:
+        data, start = self._received + data, 0
+        while len(data) - start >= _HEAD.size:
+            first, flags, stream = _HEAD.unpack_from(data, start)
+            if (length := first >> 8) > MAX_FRAME_BYTES:
+                raise _ProtocolError(f"a frame has {length:,} bytes")
+            if (end := start + _HEAD.size + length) > len(data):
+                break
+            if stream:
+                self._on_stream_frame(first & 0xFF, flags, stream, data[end - length : end])
+            else:
+                self._on_connection_frame(first & 0xFF, flags, data[end - length : end])
+            start = end
+        self._received = data[start:]
+        if len(self._unsent) > MAX_UNSENT_BYTES:
+            raise _ProtocolError("the peer does not read its acknowledgements")
+
+    def _on_connection_frame(self, kind: int, flags: int, payload: bytes) -> None:
+        if kind == WINDOW_UPDATE:
+            self._window += _number(payload)
+        elif kind == PING and not flags & ACK:
+            self._unsent += _frame(PING, ACK, 0, payload)
+        elif kind == SETTINGS and not flags & ACK:
+            self._stream_window = dict(_SETTING.iter_unpack(payload)).get(INITIAL_WINDOW_SIZE, self._stream_window)
+            self._unsent += _frame(SETTINGS, ACK, 0)
+        elif kind == GOAWAY:
+            self.is_open = False
+            if self._call is not None and not self._call.has_outcome() and _number(payload) < self._stream:
+                self._call.void()
+
+    def _on_stream_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        if kind == DATA:
+            self._consume(len(payload))
+        if (call := self._call) is None or stream != self._stream or call.has_outcome():
+            return
+        if kind == DATA:
+            call.body += _content(flags, payload)
+            if len(call.body) > RECEIVE_WINDOW:
+                raise _ProtocolError("a response exceeds its window")
+            if flags & END_STREAM:
+                self._end(call, {})
+        elif kind == HEADERS:
+            self._block, self._block_flags = b"", flags
+            self._on_block(call, flags, _content(flags, payload)[5 if flags & PRIORITY else 0 :])
+        elif kind == CONTINUATION:
+            self._on_block(call, flags, payload)
+        elif kind == RST_STREAM:
+            call.fail(grpc.StatusCode.UNAVAILABLE, f"Received RST_STREAM with error code {_number(payload)}")
+
+    def _consume(self, size: int) -> None:
+        self._consumed += size
+        if self._consumed >= DEFAULT_WINDOW:
+            self._unsent += _frame(WINDOW_UPDATE, 0, 0, self._consumed.to_bytes(4))
+            self._consumed = 0
+
+    def _on_block(self, call: Call, flags: int, fragment: bytes) -> None:
+        self._block += fragment
+        if len(self._block) > headers.MAX_HEADER_BYTES:
+            raise _ProtocolError("the headers are too large")
+        if not flags & END_HEADERS:
+            return
+        fields = headers.decode(self._block)
+        if call.headers is None and not fields.get(":status", "").startswith("1"):
+            call.headers = fields
+        if self._block_flags & END_STREAM:
+            self._end(call, fields)
+        elif call.headers is fields and headers.is_error_page(fields):
+            headers.conclude(call, fields, b"", {})
+
+    def _end(self, call: Call, trailers: headers.Headers) -> None:
+        headers.conclude(call, call.headers or {}, bytes(call.body), trailers)
+        call.has_ended = True
