@@ -1,7 +1,14 @@
 """Middleware: functions that return a context manager, so that one function serves blocking and asyncio code."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    contextmanager,
+    nullcontext,
+)
 from typing import Any
 
 from . import _failure_log
@@ -15,14 +22,15 @@ HandlerMiddleware = Callable[[Any], AbstractContextManager[object] | AbstractAsy
 """Wraps an attempt, and takes the handler's argument. Suppressing an exception completes the package."""
 
 
-@contextmanager
 def submitting(
     middleware: Sequence[SubmitMiddleware], packages: Iterable[NewPackage]
-) -> Iterator[Iterable[NewPackage]]:
+) -> AbstractContextManager[Iterable[NewPackage]]:
     """Yields the packages as the middleware has left them. The caller's own objects do not change."""
-    if not middleware:
-        yield packages
-        return
+    return _through(middleware, packages) if middleware else nullcontext(packages)
+
+
+@contextmanager
+def _through(middleware: Sequence[SubmitMiddleware], packages: Iterable[NewPackage]) -> Iterator[Iterable[NewPackage]]:
     copies = tuple(NewPackage(package.queue, package.payload, **package.options) for package in packages)
     for copy in copies:
         copy.options["labels"] = dict(copy.options.get("labels") or {})

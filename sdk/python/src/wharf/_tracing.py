@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
@@ -56,15 +56,16 @@ def add_labels(package: proto.NewPackage, context: Mapping[str, str]) -> None:
         package.labels.update(context)
 
 
-@contextmanager
-def producing(destination: str, id: str) -> Iterator[Mapping[str, str]]:
+def producing(destination: str, id: str) -> AbstractContextManager[Mapping[str, str]]:
     """Yields the context for a new package, that of a producer span if tracing is enabled.
 
     The span is never made current, because the caller is a generator that is suspended while it waits.
     """
-    if (active := tracer()) is None:
-        yield current_labels()
-        return
+    return nullcontext(current_labels()) if (active := tracer()) is None else _producer_span(active, destination, id)
+
+
+@contextmanager
+def _producer_span(active: Tracer, destination: str, id: str) -> Iterator[Mapping[str, str]]:
     from opentelemetry import trace
 
     span = active.start_span(

@@ -47,21 +47,28 @@ def submit(
     A `message` goes to the package that has this id or unique key. If there is none, both are stored atomically.
     """
     with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (package,):
-        id = package.options.get("id") or new_id()
-        with _tracing.producing(package.queue, id) as trace:
-            request = proto.SubmitRequest()
-            fill_package(request.packages.add(), package.queue, package.payload, package.options, trace)
-            request.packages[0].id = id
-            _django_commit.check_dependencies(request.packages[0])
-            try:
-                if message is None:
-                    return (yield from _submit_one(context, request, timeout))
-                start = proto.SendMessageRequest(start=request.packages[0])
-                sent = yield from send_message(context, start, message, timeout)
-                return Receipt(package.queue, sent.id, not sent.started)
-            except Error as error:
-                error.metadata.setdefault("id", id)
-                raise
+        return (yield from submit_prepared(context, package, timeout, message))
+
+
+def submit_prepared(
+    context: Context, package: NewPackage, timeout: Duration | None = None, message: NewMessage | None = None
+) -> Operation[Receipt]:
+    """Submits a package that has passed through the middleware."""
+    id = package.options.get("id") or new_id()
+    with _tracing.producing(package.queue, id) as trace:
+        request = proto.SubmitRequest()
+        fill_package(request.packages.add(), package.queue, package.payload, package.options, trace)
+        request.packages[0].id = id
+        _django_commit.check_dependencies(request.packages[0])
+        try:
+            if message is None:
+                return (yield from _submit_one(context, request, timeout))
+            start = proto.SendMessageRequest(start=request.packages[0])
+            sent = yield from send_message(context, start, message, timeout)
+            return Receipt(package.queue, sent.id, not sent.started)
+        except Error as error:
+            error.metadata.setdefault("id", id)
+            raise
 
 
 def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:

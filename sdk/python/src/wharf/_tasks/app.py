@@ -6,26 +6,25 @@ import asyncio
 import inspect
 import os
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from functools import cached_property, partial
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol, Unpack, overload
 
 from .. import proto
-from .._api import packages
 from .._api.messages import build, new_id
+from .._api.packages import submit_prepared
 from .._async_client import AsyncClient
 from .._client import Client
 from .._config import ConnectOptions
 from .._convert import Duration, seconds
 from .._middleware import submitting
-from .._transport.call import Context
-from .._transport.operation import Operation, run, run_async
+from .._transport.operation import run, run_async
 from .._worker import cluster
 from .._worker.hooks import Hook, Hooks, checked
 from .._worker.worker import Worker
 from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
-from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
+from ..types import NewPackage, QueueSettings, Receipt
 from .options import Definition, TaskOptions
 from .task import AsyncTask, Task
 from .worker import AppWorker, short_name
@@ -177,30 +176,22 @@ class App:
             parent.check_child(task, self._addr)
 
     def _submit(self, package: NewPackage) -> Receipt:
-        with self._submitting(self.client._context, package) as (queue, submit):
+        context = self.client._context
+        with submitting(context.middleware, [_with_id(package)]) as (final,):
             try:
-                return run(submit())
+                return run(submit_prepared(context, final))
             except QueueNotFound as error:
-                self._create_missing(queue, error)
-            return run(submit())
+                self._create_missing(final.queue, error)
+            return run(submit_prepared(context, final))
 
     async def _submit_async(self, package: NewPackage) -> Receipt:
-        with self._submitting(self.async_client._context, package) as (queue, submit):
+        context = self.async_client._context
+        with submitting(context.middleware, [_with_id(package)]) as (final,):
             try:
-                return await run_async(submit())
+                return await run_async(submit_prepared(context, final))
             except QueueNotFound as error:
-                await asyncio.to_thread(self._create_missing, queue, error)
-            return await run_async(submit())
-
-    @contextmanager
-    def _submitting(
-        self, context: Context, package: NewPackage
-    ) -> Iterator[tuple[str, Callable[[], Operation[Receipt]]]]:
-        """Runs the middleware once, and yields the final queue and a submit that can be repeated."""
-        identified = NewPackage(package.queue, package.payload, **_with_id(package.options))
-        with submitting(context.middleware, [identified]) as (final,):
-            plain = Context(context.nodes, context.timeout, blocks=context.blocks)
-            yield final.queue, partial(packages.submit, plain, final.queue, final.payload, **final.options)
+                await asyncio.to_thread(self._create_missing, final.queue, error)
+            return await run_async(submit_prepared(context, final))
 
     def _create_missing(self, queue: str, error: QueueNotFound) -> None:
         """Creates the queue that a submit did not find, or raises `QueueNotFound`."""
@@ -228,8 +219,10 @@ class App:
             client.create_queue(own, **chain[own])
 
 
-def _with_id(options: PackageOptions) -> PackageOptions:
-    return {**options, "id": options.get("id") or new_id()}
+def _with_id(package: NewPackage) -> NewPackage:
+    identified = NewPackage(package.queue, package.payload, **package.options)
+    identified.options["id"] = package.options.get("id") or new_id()
+    return identified
 
 
 def _origin(function: Callable[..., Any]) -> object:

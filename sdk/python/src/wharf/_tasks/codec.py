@@ -239,6 +239,8 @@ def _belongs_to_pydantic(part: object) -> bool:
 
 
 def _through_json(value: object) -> object:
+    if (type(value) is int and value.bit_length() <= 64) or (type(value) is str and value.isascii()):
+        return value  # The most common arguments always come back as they are.
     return json.loads(_encoding.encode([value])[0])[0]
 
 

@@ -7,7 +7,7 @@ import inspect
 import logging
 import re
 import sys
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -71,11 +71,12 @@ class Signature:
         # `pydantic.validate_call`, which sets this attribute, applies the defaults itself.
         self._fields = {} if hasattr(function, "raw_function") else fields
         self._by_keyword = sum(each.kind is not each.POSITIONAL_ONLY for each in named) == len(parameters)
+        self._positional = [each.name for each in named if each.kind is not each.KEYWORD_ONLY]
         self._prepare()
 
     def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
         call = Call()
-        for name, value in self._signature.bind(*args, **kwargs).arguments.items():
+        for name, value in self._bind(args, kwargs):
             call.payload[name] = self._dump(call, name, list(value) if name == self._rest else value)
         self._check_complete(call.payload)
         call.defaults = [name for name in self._marked if name not in call.payload]
@@ -116,6 +117,11 @@ class Signature:
         if mark := marks.read(marks.NANOSECONDS, content_type):
             plain = self._result.spell_nanoseconds(plain, nanoseconds.parse(mark))
         return unset.restore_result(self._result.load_result(plain), marks.read_unset(data, content_type), plain)
+
+    def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Iterable[tuple[str, Any]]:
+        if not kwargs and len(args) == len(self._positional) == len(self._signature.parameters):
+            return zip(self._positional, args, strict=True)  # `bind` is slow.
+        return self._signature.bind(*args, **kwargs).arguments.items()
 
     def _check_complete(self, given: Mapping[str, object]) -> None:
         if missing := self._required - given.keys():
