@@ -197,7 +197,7 @@ class AsyncClient:
             submitted = await client.submit("thumbnails", {"n": 21})
             print(await submitted.result(timeout=20))
 
-    It is not tied to one event loop. Cancelling a call cancels its request.
+    It is not tied to one event loop. Cancelling a call cancels its request, unless concurrent submits share that.
     """
 
     def __init__(
