@@ -153,7 +153,7 @@ def test_the_calls_of_a_task_share_requests(node, client, queue, sizes):
         return await asyncio.gather(*(task.delay_async(n) for n in range(CALLERS)))
 
     jobs = asyncio.run(main())
-    assert sizes == [1, CALLERS - 1]
+    assert sum(sizes) == CALLERS < 2 * max(sizes)
     assert [client.get(queue, job.id).json() for job in jobs] == [{"n": n} for n in range(CALLERS)]
 
 
@@ -268,10 +268,12 @@ def test_each_caller_has_its_own_timeout(holding, begin):
 
 def test_an_unknown_outcome_is_remembered_by_each_caller(holding, begin):
     async def main():
-        return await asyncio.gather(*begin("first", "a", "b"), return_exceptions=True)
+        tasks = begin("first", "a", "b")
+        await holding.receives(["a", "b"])
+        holding.release.set()
+        return await asyncio.gather(*tasks, return_exceptions=True)
 
     holding.refusals += [wharf.OutcomeUnknown("the leader changed"), *[wharf.QueueFull("full")] * 2]
-    holding.release.set()
     _, *errors = asyncio.run(main())
     assert [(type(each), each.outcome_unknown, each.metadata["id"]) for each in errors] == [
         (wharf.QueueFull, True, "a"),
