@@ -43,6 +43,7 @@ SECTIONS = {
     "tls": Section(cluster.tls),
     "commands": Section(commands),
     "python": Section(sdks.python, runs=2),
+    "concurrent": Section(sdks.concurrent, runs=2),
     "batches": Section(sdks.batches),
     "typescript": Section(sdks.typescript, runs=2),
     "go": Section(sdks.go),

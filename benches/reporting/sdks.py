@@ -10,6 +10,8 @@ from .throughput import throughput_table
 TITLES = {
     "work": "Jobs per second",
     "submit": "Single submits per second",
+    "threads": "`delay` per second, from threads",
+    "tasks": "`delay_async` per second, from tasks",
     "solo": "Solo worker's tasks per second",
     "prefork": "Prefork worker's tasks per second",
     "queued": "Queued jobs per second",
@@ -24,6 +26,9 @@ def compare(runner: Runner, path: str, first_rate: float, subject: str = "System
 
 
 python = partial(compare, path="benches/sdk/python/run", first_rate=2_000)
+concurrent = partial(
+    compare, path="benches/sdk/python/run-concurrent", first_rate=2_000, subject="Callers", variants=True
+)
 batches = partial(compare, path="benches/sdk/python/run-batches", first_rate=2_000, subject="Handler", variants=True)
 typescript = partial(compare, path="benches/sdk/typescript/run", first_rate=4_000)
 go = partial(compare, path="benches/sdk/go/run", first_rate=4_000)
