@@ -425,6 +425,26 @@ def test_an_untrusted_certificate_gets_no_request_and_no_second_connection(secur
         assert len(balancer.connections) == 2
 
 
+def test_a_write_to_a_closed_connection_raises_no_sigpipe(secure, program):
+    source = """
+        import signal, socket, wharf
+        from wharf._transport.http2 import Connection
+
+        def add_request(connection, *args):
+            Connection._add_request = original
+            with socket.fromfd(connection._socket.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
+                same.shutdown(socket.SHUT_WR)
+            original(connection, *args)
+
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        client, original, Connection._add_request = wharf.Client(), Connection._add_request, add_request
+        while Connection._add_request is add_request:
+            client.submit("jobs")
+        client.submit("jobs")
+    """
+    assert program(source, secure.addr, WHARF_CA=secure.ca, WHARF_TOKEN=secure.token).wait() == 0
+
+
 def test_both_sides_of_a_fork_have_their_own_connection(secure, program):
     source = """
         import os, wharf

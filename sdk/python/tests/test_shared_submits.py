@@ -134,6 +134,18 @@ def test_concurrent_submits_have_the_outcomes_of_sequential_ones(secure, sizes, 
     assert observe(secure, submits, in_threads) == expected
 
 
+def test_a_refused_package_counts_once_against_a_submit_rate(secure, sizes):
+    options = {"addr": secure.addr, "ca": secure.ca, "token": secure.token}
+    with wharf.Client(**options) as client:
+        client.create_queue("rated/open")
+        client.create_queue("rated/full", max_packages=1)
+        client.submit("rated/full")
+    secure.run("quota", "set", "rated/*", "--submit-rate=20/1h")
+    refused = in_tasks(options, [("rated/full", b"", {})] * 10)
+    assert {type(each) for each in refused} == {wharf.QueueFull} and max(sizes) > 1
+    assert not any(isinstance(each, wharf.Error) for each in one_by_one(options, [("rated/open", b"", {})] * 10))
+
+
 def test_one_of_several_callers_with_the_same_id_creates_the_package(node, queue):
     submits = [(queue, b"first", {})] + [(queue, b"same", {"id": "a"})] * 9
     outcomes = in_tasks({"addr": node.addr}, submits)

@@ -26,6 +26,7 @@ from .attempt import Metadata
 from .credentials import Credentials
 from .http2 import Call, Connection
 from .operation import Signal
+from .tls import Tls
 
 KEEPALIVE_SECONDS = 0.5
 FORK_WAIT = 1.0
@@ -102,7 +103,7 @@ class Direct:
     def _keep(self, metadata: Metadata, connected: threading.Event) -> None:
         try:
             try:
-                connection = Connection(self._connect())
+                connection = self._connect()
             finally:
                 connected.set()
             with closing(connection):
@@ -118,7 +119,7 @@ class Direct:
             self._connection = None
             self._keeping.release()
 
-    def _connect(self) -> socket.socket:
+    def _connect(self) -> Connection:
         host, _, port = self._address.rpartition(":")
         host = host.strip("[]")
         tls = self._tls_context() if self._config.tls else None
@@ -130,10 +131,14 @@ class Direct:
                 continue
         return self._connect_to(last, tls, host)
 
-    def _connect_to(self, address: tuple[str, int], tls: ssl.SSLContext | None, host: str) -> socket.socket:
+    def _connect_to(self, address: tuple[str, int], tls: ssl.SSLContext | None, host: str) -> Connection:
         channel = socket.create_connection(address, self._connect_timeout)
-        channel.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return tls.wrap_socket(channel, server_hostname=host) if tls else channel
+        try:
+            channel.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            return Connection(channel, Tls(tls, host, channel) if tls else None)
+        except BaseException:
+            channel.close()
+            raise
 
     def _tls_context(self) -> ssl.SSLContext:
         if self._credentials.roots is None:

@@ -18,6 +18,7 @@ from hpack import HPACKError
 
 from . import headers
 from .attempt import Attempt
+from .tls import NO_SIGPIPE, READ_BYTES, Tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY = 0x1, 0x1, 0x4, 0x8, 0x20
@@ -34,9 +35,6 @@ LAST_STREAM = 2**31 - 1
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _HEAD = struct.Struct(">IBI")  # The length and type, the flags, and the stream.
 _SETTING = struct.Struct(">HI")
-_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-# `SSLSocket.shutdown` first turns TLS off, so that another thread could send plaintext.
-_shutdown = socket.socket.shutdown
 
 
 class _ProtocolError(Exception):
@@ -79,8 +77,8 @@ class Call(Attempt):
 class Connection:
     """Safe to use from several threads. The last reference closes the socket, when no thread can be using it."""
 
-    def __init__(self, channel: socket.socket) -> None:
-        self._socket = channel
+    def __init__(self, channel: socket.socket, tls: Tls | None) -> None:
+        self._socket, self._tls = channel, tls
         self.is_open = True
         """Whether further calls can start."""
         self._in_use = threading.Lock()
@@ -94,9 +92,10 @@ class Connection:
         self._poll.register(channel, select.POLLIN)
         channel.setblocking(False)
         settings = {HEADER_TABLE_SIZE: 0, ENABLE_PUSH: 0, INITIAL_WINDOW_SIZE: RECEIVE_WINDOW}
-        self._unsent = bytearray(_PREFACE)
-        self._unsent += _frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*each) for each in settings.items()))
-        self._unsent += _frame(WINDOW_UPDATE, 0, 0, RECEIVE_WINDOW.to_bytes(4))
+        self._unsent = bytearray()
+        self._queue(_PREFACE)
+        self._queue(_frame(SETTINGS, 0, 0, b"".join(_SETTING.pack(*each) for each in settings.items())))
+        self._queue(_frame(WINDOW_UPDATE, 0, 0, RECEIVE_WINDOW.to_bytes(4)))
 
     def __del__(self) -> None:
         self._socket.close()
@@ -141,7 +140,7 @@ class Connection:
         """A call in progress fails."""
         self.is_open = False
         with suppress(OSError):
-            _shutdown(self._socket, socket.SHUT_RDWR)
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def exchange(self, timeout: float) -> bool:
         """Writes what it can, and reads once. Returns whether anything has arrived within the timeout.
@@ -153,17 +152,21 @@ class Connection:
         if not self._poll.poll(1000 * timeout):
             return False
         try:
-            data = self._socket.recv(1 << 16)  # This exceeds a TLS record, so nothing stays buffered.
-        except _WOULD_BLOCK:
+            data = self._socket.recv(READ_BYTES)
+        except BlockingIOError:
             return False
         except OSError as error:
             return self._break(error)
         if not data:
             return self._break("the connection was closed")
         try:
-            self._read_frames(data)
+            self._read_frames(self._tls.decrypt(data) if self._tls else data)
+        except ssl.SSLError as error:
+            return self._break(f"invalid TLS: {error}")
         except (_ProtocolError, HPACKError, binascii.Error, struct.error) as error:
             return self._break(f"invalid HTTP/2: {error}")
+        if self._tls and self._tls.is_closed:
+            return self._break("the connection was closed")
         if self._unsent:
             self._write()
         return True
@@ -183,15 +186,19 @@ class Connection:
     def _add_request(self, block: bytes, body: bytes) -> None:
         self._stream += 2
         self._window -= len(body)
-        self._unsent += _frame(HEADERS, END_HEADERS, self._stream, block)
+        frames = [_frame(HEADERS, END_HEADERS, self._stream, block)]
         for start in range(0, len(body), MAX_FRAME_BYTES):
             end = start + MAX_FRAME_BYTES
-            self._unsent += _frame(DATA, END_STREAM if end >= len(body) else 0, self._stream, body[start:end])
+            frames.append(_frame(DATA, END_STREAM if end >= len(body) else 0, self._stream, body[start:end]))
+        self._queue(b"".join(frames))
+
+    def _queue(self, data: bytes) -> None:
+        self._unsent += self._tls.encrypt(data) if self._tls else data
 
     def _write(self) -> None:
         try:
-            del self._unsent[: self._socket.send(self._unsent)]
-        except _WOULD_BLOCK:
+            del self._unsent[: self._socket.send(self._unsent, NO_SIGPIPE)]
+        except BlockingIOError:
             pass
         except OSError as error:
             if error.errno is None:
@@ -221,10 +228,10 @@ class Connection:
         if kind == WINDOW_UPDATE:
             self._window += _number(payload)
         elif kind == PING and not flags & ACK:
-            self._unsent += _frame(PING, ACK, 0, payload)
+            self._queue(_frame(PING, ACK, 0, payload))
         elif kind == SETTINGS and not flags & ACK:
             self._stream_window = dict(_SETTING.iter_unpack(payload)).get(INITIAL_WINDOW_SIZE, self._stream_window)
-            self._unsent += _frame(SETTINGS, ACK, 0)
+            self._queue(_frame(SETTINGS, ACK, 0))
         elif kind == GOAWAY:
             self.is_open = False
             if self._call is not None and not self._call.has_outcome() and _number(payload) < self._stream:
@@ -252,7 +259,7 @@ class Connection:
     def _consume(self, size: int) -> None:
         self._consumed += size
         if self._consumed >= DEFAULT_WINDOW:
-            self._unsent += _frame(WINDOW_UPDATE, 0, 0, self._consumed.to_bytes(4))
+            self._queue(_frame(WINDOW_UPDATE, 0, 0, self._consumed.to_bytes(4)))
             self._consumed = 0
 
     def _on_block(self, call: Call, flags: int, fragment: bytes) -> None:

@@ -4,8 +4,9 @@ A submit that finds others in progress opens a request, and lets the other runna
 that submit meanwhile add their packages. The request is sent after the first turn in which nobody has joined, so no
 caller waits for a timer or for the response to another request.
 
-Each caller keeps its own retry loop, in which its `Share` is one attempt. A refusal can depend on the other packages of
-the request, if only in the index of a field. A refused package is therefore sent again alone, for its own answer.
+Each caller keeps its own retry loop, in which its `Share` is one attempt. The refusal of a whole request can be
+due to another package, so each caller then sends its package again alone. The refusal of one package is final, because
+it has already counted against submit rates.
 """
 
 import asyncio
@@ -155,11 +156,10 @@ class _Request:
 def _distribute(call: Any, shares: list[Share]) -> None:
     if (code := call.code()) is grpc.StatusCode.OK:
         metadata, results = call.initial_metadata(), proto.SubmitResponse.FromString(call.result()).results
-        for share, result in zip(shares, results, strict=True):
-            if result.error.code and _is_refusal(status.from_status(result.error)):
-                share.void()
-            else:
-                share.succeed(proto.SubmitResponse(results=[result]).SerializeToString(), metadata)
+        for index, (share, result) in enumerate(zip(shares, results, strict=True)):
+            if result.error.code:
+                status.rename_field(result.error, f"packages[{index}]", "packages[0]")
+            share.succeed(proto.SubmitResponse(results=[result]).SerializeToString(), metadata)
             share.signal.set()
     elif _is_refusal(status.from_call(call, "")):
         _end(shares, Share.void)

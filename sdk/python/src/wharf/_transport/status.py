@@ -63,6 +63,17 @@ def to_status(error: Error) -> proto.Status:
     return status
 
 
+def rename_field(status: proto.Status, old: str, new: str) -> None:
+    """Changes a field's path wherever the status names it."""
+    status.message = status.message.replace(old, new)
+    for detail in status.details:
+        if detail.type_url.endswith("/google.rpc.BadRequest"):
+            request = proto.BadRequest.FromString(detail.value)
+            for violation in request.field_violations:
+                violation.field = violation.field.replace(old, new)
+            detail.value = request.SerializeToString()
+
+
 def from_call(call: Any, address: str) -> Error:
     """Converts a gRPC call that has failed."""
     for key, value in call.trailing_metadata() or ():
