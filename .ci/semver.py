@@ -3,8 +3,8 @@
 
 Usage: semver.py COMMIT...
 
-The only breaks allowed are new fields and variants of the types that CHANGELOG.md lists under "Breaking changes in
-Rust", above the heading that names the release's COMMIT, and the removal of the aliases in that release's compat.rs files.
+A few kinds of breaks are allowed in the items that CHANGELOG.md lists under "Breaking changes in Rust", above the
+heading that names the release's COMMIT. The aliases in that release's compat.rs files are not part of its API.
 """
 
 import json
@@ -15,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from support import REPOSITORY, run
 
@@ -27,12 +28,24 @@ SUPPORTED = {
     "wharf-server": {"config", "node"},
     "wharf-cli": None,
 }
-# The lints that report a grown type, and where their findings name it.
-GROWTH = {
+# The lints that the changelog can allow, and where their findings name the item.
+LISTABLE = {
     "constructible_struct_adds_field": r"field (\w+)\.",
     "enum_variant_added": r"variant (\w+):",
+    "derive_trait_impl_removed": r"type (\w+) no longer derives Copy",
+    "pub_module_level_const_missing": r"(\w+) in file",
 }
 FOUND_BREAKS = 100  # The tool's exit status.
+
+
+def remove_aliases(index: dict[str, Any]) -> None:
+    """Removes the items of compat.rs files from their modules. No document shows them."""
+    aliases = {item["id"] for item in index.values() if item["span"] and item["span"]["filename"].endswith("compat.rs")}
+    for item in index.values():
+        if module := item["inner"].get("module"):
+            module["items"] = [each for each in module["items"] if each not in aliases]
+        elif "use" in item["inner"] and item["inner"]["use"]["id"] in aliases:
+            item["visibility"] = "crate"
 
 
 def document(source: Path, output: Path) -> None:
@@ -55,6 +68,7 @@ def document(source: Path, output: Path) -> None:
         file = TARGET / "doc" / f"{crate.replace('-', '_')}.json"
         api = json.loads(file.read_bytes())
         file.unlink()  # Both versions are written to this path.
+        remove_aliases(api["index"])
         if modules:
             root = api["index"][str(api["root"])]["inner"]["module"]
             items = {api["index"][str(item)]["name"]: item for item in root["items"]}
@@ -87,33 +101,26 @@ def findings(old: Path, new: Path) -> Iterator[tuple[str, str]]:
             yield lint, line.strip()
 
 
-def grown_types(commit: str) -> set[str]:
-    """Returns the types that the changelog lists since a release, without their modules, as the tool names them."""
+def listed_items(commit: str) -> set[str]:
+    """Returns the items that the changelog lists since a release, without their modules, as the tool names them."""
     newer, _ = re.split(rf"^## .*{commit}", (REPOSITORY / "CHANGELOG.md").read_text(), flags=re.MULTILINE)
     text = "".join(re.findall(r"^### Breaking changes in Rust\n(.*?)(?=^#|\Z)", newer, re.MULTILINE | re.DOTALL))
     # Parentheses hold the names of fields and variants.
     return set(re.findall(r"`(?:\w+::)*([A-Z]\w*)`", re.sub(r"\([^)]*\)", "", text)))
 
 
-def aliases(commit: str) -> set[str]:
-    """Returns the names that a release's compat.rs files define. No document shows them."""
-    paths = run(["git", "ls-tree", "-r", "--name-only", commit, "src"], cwd=REPOSITORY).split()
-    text = "".join(run(["git", "show", f"{commit}:{path}"], cwd=REPOSITORY) for path in paths if "/compat.rs" in path)
-    return set(re.findall(r"\b(?:as|mod|const|type|fn) (\w+)", text))
-
-
 def compare(commit: str, old: Path, new: Path) -> list[str]:
     """Returns the breaks since a release that the changelog does not allow."""
-    grown, removed = grown_types(commit), aliases(commit)
+    allowed = listed_items(commit)
     breaks = []
     for crate in SUPPORTED:
         listed = 0
         for lint, finding in findings(old / f"{crate}.json", new / f"{crate}.json"):
-            if lint in GROWTH and (name := re.match(GROWTH[lint], finding)) and name[1] in grown:
+            if lint in LISTABLE and (name := re.match(LISTABLE[lint], finding)) and name[1] in allowed:
                 listed += 1
-            elif not (lint.endswith("_missing") and removed & set(re.findall(r"\w+", re.split(r",? (?:previously )?in file", finding)[0]))):
+            else:
                 breaks.append(f"{crate}: {lint}: {finding}")
-        print(f"{crate} since {commit}: {listed} new fields and variants of types that the changelog lists", flush=True)
+        print(f"{crate} since {commit}: {listed} breaks that the changelog lists", flush=True)
     return breaks
 
 
