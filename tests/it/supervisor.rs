@@ -285,6 +285,35 @@ async fn a_handler_dies_with_its_worker() {
     gone(&pid).await;
 }
 
+/// Runs `wharf work` on a sealed queue whose packages have one attempt, after a shell command that limits it.
+async fn work_after(setup: &str, packages: usize) -> (TestContext, std::process::Output) {
+    let ctx = one_node().await;
+    ctx.queue(QUEUE, QueueSettings { max_attempts: Some(1), ..Default::default() }).await;
+    submit(&ctx, QUEUE, packages).await;
+    ctx.client.seal_queue(QUEUE, None).await.expect("seal");
+    let mut shell = tokio::process::Command::new("/bin/sh");
+    shell.args(["-c", &format!(r#"{setup}; exec "$0" "$@""#)]).arg(binary()).kill_on_drop(true);
+    shell.args(["work", QUEUE, "--exec", "sleep 0.2", "--concurrency", "40", "--addr", &ctx.cluster.addrs()]);
+    let output = tokio::time::timeout(SOON, shell.output()).await.expect("it exits").expect("it starts");
+    (ctx, output)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_without_file_descriptors_counts_no_attempt() {
+    let (ctx, output) = work_after("ulimit -n 64", 40).await;
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("cannot start sh: Too many open files"), "{log}");
+    assert_eq!(ctx.client.get_queue(QUEUE).await.expect("get").stats.expect("stats").completed, 40, "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_without_a_shell_stops_and_fails_no_package() {
+    let (ctx, output) = work_after("PATH=/nonexistent", 1).await;
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && log.contains("cannot start sh"), "{log}");
+    assert_eq!(ctx.client.get_queue(QUEUE).await.expect("get").stats.expect("stats").ready, 1, "{log}");
+}
+
 /// `pkill -9 wharf` kills the watchdog process too.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

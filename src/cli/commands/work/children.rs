@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 use wharf_base::input::{self, Lines};
 use wharf_base::types::limits;
 use wharf_client::{Failure, NewPackage};
@@ -15,16 +15,16 @@ pub const VARIABLE: &str = "WHARF_CHILDREN";
 const MAX_BYTES: u64 = limits::MAX_CLIENT_MESSAGE_BYTES as u64;
 
 /// The temporary file. Dropping this deletes it.
-pub struct Children(Option<NamedTempFile>);
+pub struct Children(Option<TempPath>);
 
 impl Children {
     /// If no temporary file can be created, the variable is unset and the command cannot submit children.
     pub fn new() -> Self {
-        Self(tempfile::Builder::new().prefix("wharf-children-").tempfile().ok())
+        Self(tempfile::Builder::new().prefix("wharf-children-").tempfile().ok().map(NamedTempFile::into_temp_path))
     }
 
     pub fn path(&self) -> Option<&Path> {
-        self.0.as_ref().map(NamedTempFile::path)
+        self.0.as_deref()
     }
 
     pub async fn read(&self) -> Result<Vec<NewPackage>, Failure> {

@@ -376,6 +376,15 @@ struct Stop {
     cannot_run: OnceLock<String>,
 }
 
+impl Stop {
+    /// Drains the worker, which then exits with this error. Returns the outcome for the package that could not run.
+    fn give_up(&self, why: &str) -> wharf_client::Failure {
+        self.cannot_run.get_or_init(|| why.to_owned());
+        self.draining.cancel();
+        wharf_client::Failure::release()
+    }
+}
+
 fn abandoned(summary: &Summary, handler: &Handler) -> String {
     let what = if matches!(handler, Handler::Program(_)) { "commands" } else { "requests" };
     format!("{} {what} did not finish in time", summary.abandoned)

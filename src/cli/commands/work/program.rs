@@ -1,5 +1,6 @@
 //! Runs the `--exec` command for one package, and turns its exit status and output into a completion or a failure.
 
+use std::io::ErrorKind;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -24,6 +25,7 @@ use crate::output;
 const MAX_OUTPUT: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
 /// How long to wait, after a program exits, for its output to close or for the worker's own SIGTERM.
 const AFTER_EXIT: Duration = Duration::from_millis(limits::MONITOR_OUTPUT_DRAIN_MS);
+const RETRY_START_AFTER: Duration = Duration::from_secs(1);
 
 /// The `--exec` command. It is killed when this process exits, so that it cannot overlap with the package's next attempt.
 pub struct Program {
@@ -55,9 +57,10 @@ impl Program {
         }
         let (children, mut reports) = (Children::new(), Reports::new());
         let inputs = environment::inputs(&delivery.package);
-        let inputs = inputs.map_err(|error| Failure::new(format!("cannot write the package's inputs: {error}")))?;
+        let inputs =
+            inputs.map_err(|error| postpone(&delivery, format!("cannot write the package's inputs: {error}")))?;
         let child = self.spawn(&delivery, &children, &reports, inputs.as_ref().map(|file| file.path()));
-        let child = child.map_err(|error| Failure::new(format!("cannot start the command: {error}")))?;
+        let child = child.map_err(|error| self.not_spawned(&error, &delivery, stop))?;
         let limit = self.run_timeout.unwrap_or(Duration::MAX);
         let cancelled = delivery.cancelled().clone();
         let mut tail = Vec::new();
@@ -77,9 +80,7 @@ impl Program {
             return Err(Failure::release());
         }
         if let Some(why) = finished.not_started(&self.command) {
-            stop.cannot_run.get_or_init(|| why.to_owned());
-            stop.draining.cancel();
-            return Err(Failure::release());
+            return Err(stop.give_up(why));
         }
         let completion = finished.into_outcome(&self.no_retry_exit_codes)?;
         let children = children.read().await?;
@@ -88,6 +89,17 @@ impl Program {
             return Err(suspension);
         }
         Ok(Completion { children, ..completion })
+    }
+
+    /// Only an environment that is too large is the package's fault.
+    fn not_spawned(&self, error: &std::io::Error, delivery: &Delivery, stop: &Stop) -> Failure {
+        let place = self.dir.as_ref().map(|dir| format!(" in {}", dir.display())).unwrap_or_default();
+        let why = format!("cannot start sh{place}: {error}");
+        match error.kind() {
+            ErrorKind::ArgumentListTooLong => Failure::new(why),
+            ErrorKind::NotFound | ErrorKind::PermissionDenied | ErrorKind::InvalidInput => stop.give_up(&why),
+            _ => postpone(delivery, why),
+        }
     }
 
     /// An error message if the shell cannot find the command's program. [`Finished::not_started`] covers complex commands.
@@ -137,6 +149,13 @@ impl Program {
             .envs(children.path().map(|path| (children::VARIABLE, path)));
         start(command)
     }
+}
+
+/// For a package that has not run because the worker lacks memory, processes, file descriptors or disk space.
+fn postpone(delivery: &Delivery, why: String) -> Failure {
+    let (lease, wait) = (delivery.lease_name(), output::duration_text(RETRY_START_AFTER));
+    output::note(format_args!("{lease}: {why}; retrying in {wait}, no attempt counted"));
+    Failure::snooze_because(RETRY_START_AFTER, why)
 }
 
 /// The command gets its own process group, so that Ctrl-C only drains this process, and running commands can finish.
