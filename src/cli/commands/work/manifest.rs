@@ -205,6 +205,9 @@ impl RawComponent {
         if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains(['=', '\0'])) {
             return Err(format!("`env`: `{key}` is not a valid variable name"));
         }
+        if self.exec.as_ref().is_some_and(|exec| exec.contains('\0')) {
+            return Err("`exec` contains a NUL character".into());
+        }
         let (name, instances, env) = (self.name.0.clone(), self.instances, self.env.clone());
         let kind = match (&self.exec, &self.url, &self.command) {
             (Some(_), None, None) => "exec",
@@ -391,6 +394,7 @@ mod tests {
             ("exec = \"cat\"\nqueue = \"q\"\nrestart = \"never\"\n", "line 2", "`restart` applies only"),
             ("exec = \"cat\"\nqueue = \"q\"\nconcurrency = 0\n", "line 2", "at least 1"),
             ("command = [\"x\"]\nqueue = \"q\"\n", "line 2", "`queue` applies only"),
+            ("exec = \"cat\\u0000\"\nqueue = \"q\"\n", "line 2", "NUL"),
             ("command = []\n", "line 2", "list a program"),
             ("command = [\"x\"]\nexec = \"cat\"\n", "line 2", "exclusive"),
             ("command = [\"x\"]\ninstances = 0\n", "line 2", "instances"),

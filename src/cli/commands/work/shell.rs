@@ -26,7 +26,7 @@ pub struct Shell {
 
 impl Shell {
     /// Uses only the program, arguments, variables and directory of `command`. Like [`super::watchdog::bind`], it must not
-    /// be called on the blocking pool.
+    /// be called on the blocking pool. `Command` replaces an argument that contains NUL, so the caller must refuse those.
     pub fn start(command: Command) -> io::Result<Self> {
         let ((input, stdin), (stdout, output), (stderr, error)) = (io::pipe()?, io::pipe()?, io::pipe()?);
         let stdin = Sender::from_owned_fd(stdin.into())?;
@@ -205,6 +205,8 @@ mod tests {
         let kind = |command| Shell::start(command).err().map(|error| error.kind());
         assert_eq!(kind(command("true", Path::new("/no/such/directory"))), Some(io::ErrorKind::NotFound));
         assert_eq!(kind(Command::new("no-such-program")), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(command("nul\0", Path::new("/"))), Some(io::ErrorKind::InvalidInput));
+        let mut with_nul = command("true", Path::new("/"));
+        with_nul.env("A", "\0");
+        assert_eq!(kind(with_nul), Some(io::ErrorKind::InvalidInput));
     }
 }
