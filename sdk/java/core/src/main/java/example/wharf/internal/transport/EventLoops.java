@@ -22,8 +22,6 @@ final class EventLoops {
     static final String BUILDER = "io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder";
     /** For the leader's link and that for uploads. */
     private static final int THREADS = 2;
-    /** To adapt the flow control window instead, gRPC would follow responses with a ping. */
-    private static final int WINDOW_BYTES = 8 << 20;
 
     private final NioEventLoopGroup group;
     private final Set<SocketChannel> sockets = ConcurrentHashMap.newKeySet();
@@ -44,10 +42,7 @@ final class EventLoops {
     }
 
     void applyTo(ManagedChannelBuilder<?> builder) {
-        ((NettyChannelBuilder) builder)
-                .eventLoopGroup(group)
-                .channelFactory(this::open)
-                .flowControlWindow(WINDOW_BYTES);
+        ((NettyChannelBuilder) builder).eventLoopGroup(group).channelFactory(this::open);
     }
 
     private NioSocketChannel open() {
