@@ -82,8 +82,9 @@ impl Reports {
 
 /// The last line that is not blank. It is empty, and not `None`, if there are only blank lines, as after `echo $UNSET`.
 fn last_line(path: Option<&Path>) -> std::io::Result<Option<String>> {
-    // Opening a named pipe in its place would block forever.
-    let Some(path) = path.filter(|path| path.is_file()) else { return Ok(None) };
+    // Opening a named pipe in its place would block forever. An empty file needs no descriptor, of which there may be none.
+    let has_content = |path: &&Path| path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
+    let Some(path) = path.filter(has_content) else { return Ok(None) };
     let (mut file, mut tail) = (std::fs::File::open(path)?, Vec::new());
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
     file.take(TAIL_BYTES).read_to_end(&mut tail)?;
