@@ -3,7 +3,7 @@
 //! In a large state, every access is a cache miss. A long run in one queue prefetches a few packages ahead. Short runs
 //! in many queues prefetch everything at once, so that the misses overlap. Nothing here affects behaviour.
 
-use wharf_base::types::fetch::fetch_line;
+use wharf_base::types::fetch::{fetch, fetch_line};
 
 use crate::machine::Machine;
 use crate::model::entry::{WrittenCompletion, WrittenPackage};
@@ -15,6 +15,8 @@ use crate::tables::ordered::Ordered;
 const LEAD: usize = 4;
 /// The number of ids that are prefetched together, and the prefetch distance.
 const IDS_AT_ONCE: usize = 8;
+/// The number of packages whose groups are looked up together.
+const GROUPS_AT_ONCE: usize = 16;
 /// The number of packages that are prefetched together: few enough to stay cached until they are used.
 const AT_ONCE: usize = 64;
 /// The minimum length of a long run.
@@ -69,7 +71,35 @@ impl Machine {
             package.body.profile().fetch();
             package.extra.as_deref().inspect(|extra| fetch_line(*extra));
         }
+        if lookahead.turn.is_multiple_of(GROUPS_AT_ONCE) && lookahead.turn < lookahead.slots.len() {
+            self.preload_groups(lookahead);
+        }
         lookahead.turn += 1;
+    }
+
+    /// A package's group is five pointers away from its slot. Each pass follows one of them for several packages, so
+    /// that their misses overlap.
+    #[inline(never)]
+    fn preload_groups(&self, lookahead: &Lookahead) {
+        let slots = &lookahead.slots[lookahead.turn..];
+        let slots = &slots[..slots.len().min(GROUPS_AT_ONCE)];
+        let packages = slots.iter().filter_map(|slot| self.state.packages.get(*slot));
+        if packages.clone().next().is_none_or(|first| first.body.relations().is_none()) {
+            return;
+        }
+        self.preload_all(slots);
+        packages.clone().for_each(|package| package.body.profile().fetch());
+        packages.clone().filter_map(|package| package.body.relations()).for_each(fetch);
+        let keys = packages.filter_map(|package| Some((package.queue, &**package.body.group()?)));
+        keys.clone().for_each(|(_, key)| fetch_line(key.as_ptr()));
+        if !lookahead.will_remove {
+            keys.for_each(|(queue, key)| self.preload_group(queue, key));
+        }
+    }
+
+    #[inline]
+    fn preload_group(&self, queue: QueueNo, key: &str) {
+        self.index.of_queue(queue).groups.get(key).inspect(|group| fetch(*group));
     }
 
     /// Prefetches the packages of these completions and, unless they form a long run, those that they will evict.
@@ -104,6 +134,10 @@ impl Machine {
         if turn.is_multiple_of(IDS_AT_ONCE) {
             let (ids, prefetched) = (&self.index.of_queue(queue).ids, if turn == 0 { 0 } else { turn + IDS_AT_ONCE });
             packages.iter().take(turn + 2 * IDS_AT_ONCE).skip(prefetched).for_each(|new| ids.fetch(new.named.hash));
+        }
+        if turn.is_multiple_of(GROUPS_AT_ONCE) && packages[turn].more.flow.is_some() {
+            let flows = packages[turn..].iter().take(GROUPS_AT_ONCE).filter_map(|new| new.more.flow.as_deref());
+            flows.for_each(|flow| self.preload_group(queue, &flow.group));
         }
     }
 

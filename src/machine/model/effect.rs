@@ -8,7 +8,7 @@ use wharf_base::types::{Blob, Epoch, Fence, PackageId, QueueName, State};
 use crate::model::body::PackageBody;
 use crate::model::reject::Reject;
 use crate::model::run::Run;
-use crate::model::scheduling::{Input, Inputs, Relations};
+use crate::model::scheduling::{Input, Inputs};
 
 /// Chosen by the client.
 pub type SessionId = Arc<str>;
@@ -74,15 +74,11 @@ impl Delivery {
     pub fn weight(&self) -> usize {
         const FIELDS: usize = 128;
         let body = &self.body;
-        let labels: usize = body.labels().map(|(key, value)| key.len() + value.len() + 8).sum();
         let input = |input: &Input| input.queue.as_str().len() + input.content_type.as_deref().map_or(0, str::len);
-        let related = body.relations().map_or(0, Relations::bytes)
-            + self
-                .inputs
-                .as_ref()
-                .map_or(0, |inputs| Input::bytes_of(&self.inputs) + inputs.iter().map(input).sum::<usize>());
-        let related = related + self.run.as_ref().map_or(0, |run| run.id.len() + run.bytes());
-        FIELDS + body.payload_len() + body.id().len() + body.kind().len() + labels + self.checkpoint.len() + related
+        let inputs = (self.inputs.as_ref())
+            .map_or(0, |inputs| Input::bytes_of(&self.inputs) + inputs.iter().map(input).sum::<usize>());
+        let run = self.run.as_ref().map_or(0, |run| run.id.len() + run.bytes());
+        FIELDS + body.bytes() + body.kind().len() + self.checkpoint.len() + inputs + run
     }
 }
 
