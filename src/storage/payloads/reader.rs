@@ -32,13 +32,15 @@ pub struct Reader {
     start: (u64, u64),
     is_uncached: bool,
     is_backwards: bool,
+    /// The file and block from which a backwards reader has last read ahead.
+    block_read_ahead: Option<(u64, u64)>,
     bytes_read: u64,
 }
 
 impl Reader {
     pub(super) fn new(files: PayloadFiles) -> Self {
-        let (open, window, start) = Default::default();
-        Self { files, open, window, start, is_uncached: false, is_backwards: false, bytes_read: 0 }
+        let (open, window, start, block_read_ahead) = Default::default();
+        Self { files, open, window, start, block_read_ahead, is_uncached: false, is_backwards: false, bytes_read: 0 }
     }
 
     /// Reads ahead towards the start of a file, for a caller that wants the newest payloads first.
@@ -51,7 +53,7 @@ impl Reader {
         Self { is_uncached: true, ..self }
     }
 
-    /// How much it has read from files, in whole pages.
+    /// How much it has read from files, or had read ahead, in whole pages.
     pub fn bytes_read(&self) -> u64 {
         self.bytes_read
     }
@@ -98,12 +100,16 @@ impl Reader {
         };
         let end = offset + len as u64;
         if self.is_backwards {
+            // Reading ahead costs far more than a small read, so random reads must not cause it.
+            let precedes = self.start.0 == at.file && (end..=end + WINDOW_BYTES as u64).contains(&self.start.1);
             let block = offset / READ_AHEAD_BYTES;
-            if (self.start.0, self.start.1 / READ_AHEAD_BYTES) != (at.file, block) {
+            if precedes && self.block_read_ahead.replace((at.file, block)) != Some((at.file, block)) {
                 file.read_ahead(block.saturating_sub(1) * READ_AHEAD_BYTES, 2 * READ_AHEAD_BYTES);
+                self.bytes_read += 2 * READ_AHEAD_BYTES;
             }
         } else if !self.is_uncached && (offset == 0 || offset / READ_AHEAD_BYTES < end / READ_AHEAD_BYTES) {
             file.read_ahead(end, 2 * READ_AHEAD_BYTES);
+            self.bytes_read += 2 * READ_AHEAD_BYTES;
         }
         self.start = (at.file, offset);
         self.window.resize(len, 0);

@@ -49,6 +49,22 @@ fn payloads_are_read_back_from_a_real_disk_after_reopening() {
 }
 
 #[test]
+fn a_backwards_reader_reads_ahead_only_while_its_reads_are_consecutive() {
+    const COUNT: usize = 1_200;
+    let files = PayloadFiles::open(Arc::new(SimDisk::new()), Path::new("/payloads"), 1 << 21).expect("opened");
+    let locations = write(&files, COUNT / 3);
+    let bytes_read = |stride: usize| {
+        let mut reader = files.reader().backwards();
+        for number in (0..COUNT).rev().map(|turn| turn * stride % COUNT) {
+            assert_eq!(reader.read(&files.resolve(locations[number])).expect("intact"), payload(number));
+        }
+        reader.bytes_read()
+    };
+    let (consecutive, scattered) = (bytes_read(1), bytes_read(491));
+    assert!(scattered < consecutive, "{scattered} bytes in random order, and {consecutive} in reverse order");
+}
+
+#[test]
 fn synced_payloads_survive_a_power_loss_at_any_operation() {
     let whole = SimDisk::new();
     write(&open(&whole).expect("opened"), 8);
