@@ -1,7 +1,9 @@
 """Converts between protobuf messages and plain Python values, guided by the descriptors."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
+from functools import cache
+from operator import attrgetter
 from typing import Any
 
 from ._units import parse_rate
@@ -9,6 +11,8 @@ from .errors import UsageError
 
 Duration = float | timedelta
 """A number of seconds, or a timedelta."""
+
+type _Conversion = Callable[[Any], Any]
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -98,36 +102,45 @@ def _enum_number(field: Any, name: object) -> int:
 
 def to_dict(message: Any) -> dict[str, Any]:
     """Returns every field of a message. Unset messages and unset optional fields become None."""
-    return {field.name: _get(message, field) for field in message.DESCRIPTOR.fields}
+    return {name: read(message) for name, read in _readers(message.DESCRIPTOR).items()}
 
 
-def _get(message: Any, field: Any) -> Any:
-    value = getattr(message, field.name)
-    if hasattr(value, "extend"):
-        return [_plain(field, item) for item in value]
+@cache
+def _readers(descriptor: Any) -> dict[str, _Conversion]:
+    """Inspecting a descriptor takes longer than reading the message, so it is done once for each type."""
+    return {field.name: _reader(field) for field in descriptor.fields}
+
+
+def _reader(field: Any) -> _Conversion:
+    name = field.name
+    get = attrgetter(name)
     if field.message_type is not None and field.message_type.GetOptions().map_entry:
-        return dict(value)
-    if (field.message_type is not None or field.containing_oneof is not None) and not message.HasField(field.name):
-        return None
-    return _plain(field, value)
+        return lambda message: dict(get(message))
+    plain = _plain(field)
+    if field.is_repeated:
+        return lambda message: [plain(item) for item in get(message)]
+    if field.has_presence:
+        return lambda message: plain(get(message)) if message.HasField(name) else None
+    return get if field.enum_type is None else lambda message: plain(get(message))
 
 
-def _plain(field: Any, value: Any) -> Any:
+def _plain(field: Any) -> _Conversion:
+    """Returns the conversion of one value of a field."""
     if field.enum_type is not None:
-        known = field.enum_type.values_by_number.get(value)
-        return (known.name if known else str(value)) if value else None
-    if field.message_type is None:
-        return value
-    match field.message_type.name:
+        names = {value.number: value.name for value in field.enum_type.values}
+        return lambda value: names.get(value, str(value)) if value else None
+    match field.message_type and field.message_type.name:
+        case None:
+            return lambda value: value
         case "Duration":
-            return timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
+            return lambda value: timedelta(0, value.seconds, value.nanos // 1000)
         case "Timestamp":
-            return _EPOCH + timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
+            return lambda value: _EPOCH + timedelta(0, value.seconds, value.nanos // 1000)
         case "Names":
-            return list(value.names)
+            return lambda value: list(value.names)
         case "KindConcurrency":
-            return dict(value.limits)
+            return lambda value: dict(value.limits)
         case "LimitsByGroup":
-            return {key: to_dict(limits) for key, limits in value.limits.items()}
+            return lambda value: {key: to_dict(limits) for key, limits in value.limits.items()}
         case _:
-            return to_dict(value)
+            return to_dict

@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import functools
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -776,4 +777,9 @@ def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:
 def _build[T](cls: type[T], values: Mapping[str, Any], **overrides: Any) -> T:
     """Creates a dataclass from the fields of a message. Fields that the class lacks are ignored."""
     merged = {**values, **overrides}
-    return cls(**{field.name: merged[field.name] for field in dataclasses.fields(cls)})  # type: ignore[arg-type]
+    return cls(**{name: merged[name] for name in _field_names(cls)})
+
+
+@functools.cache
+def _field_names(cls: Any) -> list[str]:
+    return [each.name for each in dataclasses.fields(cls)]

@@ -97,8 +97,9 @@ def to_inputs(package: proto.Package) -> list[Input]:
     ]
 
 
-def to_package(message: proto.Package) -> Package:
-    values = to_dict(message)
+def to_package(message: proto.Package, values: dict[str, Any] | None = None) -> Package:
+    """A caller that already has the message's `to_dict` passes it as `values`."""
+    values = values or to_dict(message)
     failure = values["last_failure"] and _build(Failure, values["last_failure"])
     progress = values["progress"] and _build(Progress, values["progress"])
     values.update(group=message.group_key, inputs=to_inputs(message), progress=progress)

@@ -31,7 +31,12 @@ class Search:
         # The first page is small, because many callers stop early.
         self._request.page_token, self._request.page_size = page.next_page_token, MAX_PAGE
         self.has_more = bool(page.next_page_token)
-        return [_build(FoundPackage, to_dict(each), package=to_package(each.package)) for each in page.packages]
+        return [_to_found(each) for each in page.packages]
+
+
+def _to_found(message: proto.FoundPackage) -> FoundPackage:
+    values = to_dict(message)
+    return _build(FoundPackage, values, package=to_package(message.package, values["package"]))
 
 
 def count(context: Context, **filter: Unpack[PackageFilter]) -> Operation[Count]:
