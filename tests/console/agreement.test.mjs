@@ -156,7 +156,12 @@ test("three errors of an HTTP application are three groups of failures", async (
   assert.equal(await tab.row("Failures", "500").count(), 3);
 });
 
-test("draining a killed worker says that it is gone", async () => {
+test("draining a killed worker says that it is gone", async (t) => {
+  // The session must outlast the test, however slow the machine is.
+  const setGrace = async (grace) =>
+    assert.deepEqual(await once(cluster.launch("cluster", "set", "--session-grace", grace), "exit"), [0, null]);
+  await setGrace("5m");
+  t.after(() => setGrace("5s"));
   await cluster.createQueue("abandoned");
   await cluster.submit("abandoned", ["job"]);
   const application = createServer();
