@@ -215,7 +215,8 @@ class AsyncClient:
             middleware: Wraps each call that submits packages. The first is the outermost.
             options: See `ConnectOptions`.
         """
-        self._context = Context(Nodes(resolve(addr, options)), seconds(timeout), tuple(middleware))
+        nodes = Nodes(resolve(addr, options), shields_calls=False)  # asyncio handles signals between its callbacks.
+        self._context = Context(nodes, seconds(timeout), tuple(middleware))
 
     submit = _wrapping(packages.submit, _handle)
     submit_many = _wrapping(bulk.submit_many, _handles)

@@ -282,8 +282,8 @@ class _Pipeline:
             return None
         signal = Signal()
         node = yield from find_node(self._nodes, Lane.UPLOADS, signal, self._retries)
-        stream = Stream(self._nodes, node, _METHOD, signal)
         started = monotonic()
+        stream = Stream(self._nodes, node, _METHOD, signal)
         # After this error, the other responses are awaited, because closing the stream would leave them unknown.
         overloaded = None
         try:

@@ -26,11 +26,13 @@ RECONNECT_SECONDS = 600.0
 class Feed[T]:
     """If the request has a `start_revision`, a new stream resumes after the last revision received."""
 
+    # `__del__` reads these even if a signal handler has interrupted `__init__`.
+    _stream: Stream | None = None
+    _successor: Stream | None = None
+
     def __init__(
         self, context: Context, request: Any, response: type[Message], convert: Callable[[Any], T | None]
     ) -> None:
-        self._stream: Stream | None = None
-        self._successor: Stream | None = None
         self._credentials: Credentials | None = None  # Those of the newest stream.
         self._revision: int | None = None  # The highest that the current stream has reported.
         self._boundary: int | None = None  # The successor returns the items after this revision.

@@ -132,13 +132,12 @@ def _call(context: Context, queue: str, payload: object, options: PackageOptions
                 with suppress(Error):
                     yield from invoke(context, cancel, proto.CancelPackageResponse, Repeat.IDEMPOTENT, CANCEL_SECONDS)
             raise
-        except GeneratorExit, KeyboardInterrupt:
+        except BaseException:  # The caller was cancelled or interrupted.
             if awaited != id:
                 raise
             with suppress(Error):
                 nodes = context.nodes
-                sent = nodes.start(nodes.pick(), method_of(cancel), cancel.SerializeToString(), CANCEL_SECONDS)
-                sent.add_done_callback(lambda _: None)  # gRPC cancels a call that nothing refers to.
+                nodes.start(nodes.pick(), method_of(cancel), cancel.SerializeToString(), CANCEL_SECONDS)
             raise
         return to_package(response.package).result()
 

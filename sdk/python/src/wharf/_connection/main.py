@@ -59,7 +59,7 @@ class Connection:
     def __init__(self, link: Link, wake: Signal, configuration: bytes) -> None:
         values = json.loads(configuration)
         self._link, self._wake = link, wake
-        self._nodes = Nodes(Config(**values["config"]))
+        self._nodes = Nodes(Config(**values["config"]), shields_calls=False)  # This process has no signal handlers.
         self._step_calls = StepCalls(self._nodes, link, wake)
         self._settings = Settings(**values["settings"])
         self._batch_queues = [queue for queue, _, _ in values["batches"]]

@@ -1,4 +1,4 @@
-"""The outcome of an attempt that has no grpcio call of its own."""
+"""The outcome of one attempt of a unary call."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ type Metadata = Sequence[tuple[str, str | bytes]]
 
 
 class Attempt(ABC):
-    """Has the methods of a grpcio future that the retry loop reads, so that the loop treats all attempts alike."""
+    """A call through grpcio, a call on the direct connection, or a share of a request. Reading it takes no lock."""
 
     def __init__(self, timeout: float) -> None:
         self.deadline = monotonic() + timeout
@@ -30,7 +30,7 @@ class Attempt(ABC):
 
     @abstractmethod
     def cancel(self) -> None:
-        """Frees what the attempt holds. Call it once, also after a response."""
+        """Frees what the attempt holds. Call it also after a response."""
 
     def succeed(self, result: bytes, initial: Metadata) -> None:
         self._result, self._initial = result, initial

@@ -5,7 +5,6 @@ import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
 import grpc
 from google.protobuf.message import Message
@@ -46,7 +45,7 @@ class Context:
     """The operations run on their callers' threads, and not under asyncio."""
 
 
-type Start = Callable[[Node, str, bytes, float, Signal], Operation[Any]]
+type Start = Callable[[Node, str, bytes, float, Signal], Operation[Attempt | None]]
 """Starts an `Attempt` with a method, a request and a timeout. It returns None to leave that to grpcio."""
 
 
@@ -175,11 +174,17 @@ def retry[R: Message](
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
             started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
+            call: Attempt | None = None
             try:
-                call: Any = first and (yield from first(node, method, data, allowed, signal))
+                call = (yield from first(node, method, data, allowed, signal)) if first else None
                 first = None
                 call = call or nodes.start(node, method, data, None if allowed == math.inf else allowed)
-                has_ended = yield from _await(nodes, node, call, signal, started, repeat, waits)
+                has_ended = yield from _await(nodes, node, call, started, repeat, waits)
+            except BaseException:  # A signal handler can raise before `_await` has the call, or while it cancels it.
+                node.direct.release(signal)
+                if call:
+                    call.cancel()
+                raise
             finally:
                 node.long_calls.discard(signal)
                 node.sharing.callers.discard(signal)
@@ -188,7 +193,7 @@ def retry[R: Message](
         if not has_ended:
             error: Error = status.unresponsive(node.address)
             nodes.timed_out(node, started)
-        elif isinstance(call, Attempt) and call.is_void:
+        elif call.is_void:
             continue
         elif call.code() is grpc.StatusCode.OK:
             nodes.succeeded(node, call)
@@ -211,15 +216,11 @@ def retry[R: Message](
         yield from retries.pause(error)
 
 
-def _await(
-    nodes: Nodes, node: Node, call: Any, signal: Signal, started: float, repeat: Repeat, waits: bool
-) -> Operation[bool]:
+def _await(nodes: Nodes, node: Node, call: Attempt, started: float, repeat: Repeat, waits: bool) -> Operation[bool]:
     """Returns whether the attempt has ended by itself, or else the node has turned out to be dead."""
     try:
-        if not isinstance(call, Attempt):
-            call.add_done_callback(signal.set)
         while not call.done():
-            yield call if isinstance(call, Attempt) else signal, POLL_SECONDS
+            yield call, POLL_SECONDS
             if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
                 return False
         return True

@@ -3,11 +3,13 @@
 import logging
 import os
 import ssl
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from .._config import Config, read_ca, read_identity, read_token
 from ..errors import UsageError
+from .interrupts import is_from_handler, shielded
 
 accepted_files: set[str] = set()
 """The credential files with which a worker has received packages for the handlers in this process."""
@@ -44,13 +46,18 @@ class CredentialFiles:
         """Returns the same object for as long as the content is the same."""
         for index, (read, paths) in enumerate(self._sources):
             if (versions := _versions(paths)) != self._versions[index]:
-                self._versions[index] = versions
-                try:
-                    if (credentials := read(paths)) != self._current:
-                        self._current = credentials
-                except (UsageError, OSError) as error:
+                if error := shielded(self._reload, read, paths):
                     log.warning("keeping the previous credentials: %s", error)
+                self._versions[index] = versions
         return self._current
+
+    def _reload(self, read: Callable[[list[str]], Credentials], paths: list[str]) -> Exception | None:
+        try:
+            if (credentials := read(paths)) != self._current:
+                self._current = credentials
+        except (UsageError, OSError) as error:
+            return error
+        return None
 
     def _with_token(self, paths: list[str]) -> Credentials:
         return replace(self._current, token=read_token(*paths))
@@ -66,5 +73,7 @@ class CredentialFiles:
 def _versions(paths: list[str]) -> list[tuple[int, ...]]:
     try:
         return [(stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns) for stat in map(os.stat, paths)]
-    except OSError:
+    except OSError as error:
+        if is_from_handler(error):
+            raise
         return []

@@ -25,6 +25,7 @@ from . import green, headers
 from .attempt import Metadata
 from .credentials import Credentials
 from .http2 import Call, Connection
+from .interrupts import shielded
 from .operation import Signal
 from .tls import Tls
 
@@ -69,17 +70,31 @@ class Direct:
         self._wake = Signal()
         self._blocks: dict[tuple[str, Metadata], bytes] = {}
 
-    def start(self, method: str, metadata: Metadata, request: bytes, timeout: float) -> Call | None:
-        """Returns None if the connection cannot take the call now."""
+    def start(self, method: str, metadata: Metadata, request: bytes, timeout: float, holder: object) -> Call | None:
+        """Returns None if the connection cannot take the call now. `holder` identifies the call to `release`."""
         if (connection := self._connection) is None:
             return None
-        call = connection.start(self._block(method, metadata), request, timeout)
+        call = connection.start(self._block(method, metadata), request, timeout, holder)
         if not connection.is_open:
             self._wake.set()
         return call
 
+    def release(self, holder: object) -> None:
+        if connection := self._connection:
+            connection.release(holder)
+
     def open(self, metadata: Metadata) -> None:
         """Connects in the background, unless there is a connection, or connecting has failed before."""
+        if not self._keeping.locked():
+            shielded(self._start_keeper, metadata)
+
+    def close(self) -> None:
+        self.is_wanted = False
+        if connection := self._connection:
+            connection.close()
+        self._wake.set()
+
+    def _start_keeper(self, metadata: Metadata) -> None:
         if self._keeping.acquire(blocking=False):
             keeper = _Keeper(target=lambda: self._keep(metadata, connected), name="wharf-connection", daemon=True)
             keeper.connected = connected = threading.Event()
@@ -87,12 +102,6 @@ class Direct:
                 keeper.start()
             except RuntimeError as error:  # The interpreter is exiting, or the process is at its limit of threads.
                 log.debug("submits to %s stay on grpcio: %s", self._address, error)
-
-    def close(self) -> None:
-        self.is_wanted = False
-        if connection := self._connection:
-            connection.close()
-        self._wake.set()
 
     def _block(self, method: str, metadata: Metadata) -> bytes:
         if (block := self._blocks.get((method, metadata))) is None:
@@ -109,10 +118,10 @@ class Direct:
             with closing(connection):
                 if self._knows_leader(connection, metadata):
                     self._connection = connection
-                    while connection.is_open and self.is_wanted:
+                    # After a GOAWAY, the call in progress still gets its response.
+                    while (connection.is_open and self.is_wanted) or connection.is_held():
                         self._wake.wait(KEEPALIVE_SECONDS)
                         connection.keep_alive()
-                    connection.await_call()
         except Exception as error:  # Tests often replace sockets with something that raises.
             log.debug("submits to %s stay on grpcio: %s", self._address, error)
         else:
@@ -153,7 +162,7 @@ class Direct:
 
     def _knows_leader(self, connection: Connection, metadata: Metadata) -> bool:
         """The same address can lead to another node than grpcio's, and that one may be cut off."""
-        if (call := connection.start(self._block(_GET_STATUS, metadata), b"", self._connect_timeout)) is None:
+        if (call := connection.start(self._block(_GET_STATUS, metadata), b"", self._connect_timeout, self)) is None:
             raise OSError("the connection takes no request")
         while not call.done():
             call.wait(self._connect_timeout)

@@ -9,8 +9,6 @@ import select
 import socket
 import ssl
 import struct
-import threading
-from contextlib import suppress
 from typing import NoReturn
 
 import grpc
@@ -18,6 +16,7 @@ from hpack import HPACKError
 
 from . import headers
 from .attempt import Attempt
+from .interrupts import is_from_handler
 from .tls import NO_SIGPIPE, READ_BYTES, Tls
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
@@ -56,13 +55,13 @@ def _content(flags: int, payload: bytes) -> bytes:
 class Call(Attempt):
     """Holds its connection until `cancel`, which must also follow a response."""
 
-    def __init__(self, connection: Connection, timeout: float) -> None:
+    def __init__(self, connection: Connection, timeout: float, holder: object) -> None:
         super().__init__(timeout)
         self.headers: headers.Headers | None = None
         self.body = bytearray()
         self.has_ended = False
         """The peer has ended the stream, so the connection can carry another."""
-        self._connection = connection
+        self._connection, self._holder = connection, holder
 
     def wait(self, timeout: float) -> None:
         self._connection.exchange(self.within_deadline(timeout))
@@ -71,7 +70,7 @@ class Call(Attempt):
         raise NotImplementedError("it would block the event loop")
 
     def cancel(self) -> None:
-        self._connection.release(self)
+        self._connection.release(self._holder)
 
 
 class Connection:
@@ -81,7 +80,7 @@ class Connection:
         self._socket, self._tls = channel, tls
         self.is_open = True
         """Whether further calls can start."""
-        self._in_use = threading.Lock()
+        self._holder: dict[None, object] = {}
         self._call: Call | None = None
         self._stream = -1
         self._window = self._stream_window = DEFAULT_WINDOW
@@ -100,47 +99,49 @@ class Connection:
     def __del__(self) -> None:
         self._socket.close()
 
-    def start(self, block: bytes, message: bytes, timeout: float) -> Call | None:
-        """Returns None, and sends nothing, if the connection is busy or closed or the request does not fit."""
-        if not self._in_use.acquire(blocking=False):
+    def start(self, block: bytes, message: bytes, timeout: float, holder: object) -> Call | None:
+        """Returns None, and sends nothing, if the connection is busy or closed or the request does not fit.
+
+        After any exception, here or during the call, the caller must call `release` with the same `holder`.
+        """
+        if not self._hold(holder):
             return None
-        try:
-            self._catch_up()
-            block += headers.encode_timeout(timeout)
-            body = b"\0" + len(message).to_bytes(4) + message
-            if self.is_open and len(block) <= MAX_FRAME_BYTES and len(body) <= min(self._window, self._stream_window):
-                self._add_request(block, body)
-                call = self._call = Call(self, timeout)
-                return call
-        except BaseException:
-            self.close()
-            self._in_use.release()
-            raise
-        self._in_use.release()
+        self._catch_up()
+        block += headers.encode_timeout(timeout)
+        body = b"\0" + len(message).to_bytes(4) + message
+        if self.is_open and len(block) <= MAX_FRAME_BYTES and len(body) <= min(self._window, self._stream_window):
+            self._add_request(block, body)
+            call = self._call = Call(self, timeout, holder)
+            return call
+        self._holder.clear()
         return None
 
-    def release(self, call: Call) -> None:
-        if not call.has_ended or self._unsent or self._stream == LAST_STREAM:
+    def release(self, holder: object) -> None:
+        """Does nothing unless `holder` has the connection."""
+        if self._holder.get(None) is not holder:
+            return
+        if not (self._call and self._call.has_ended) or self._unsent or self._stream == LAST_STREAM:
             self.close()
         self._call = None
-        self._in_use.release()
+        self._holder.clear()
+
+    def is_held(self) -> bool:
+        return bool(self._holder)
 
     def keep_alive(self) -> None:
         """Answers the peer's pings, unless a call is doing that."""
-        if self._in_use.acquire(blocking=False):
+        if self._hold(object()):
             self._catch_up()
-            self._in_use.release()
-
-    def await_call(self) -> None:
-        """After a GOAWAY, the call in progress still gets its response."""
-        with self._in_use:
-            pass
+            self._holder.clear()
 
     def close(self) -> None:
         """A call in progress fails."""
         self.is_open = False
-        with suppress(OSError):
+        try:
             self._socket.shutdown(socket.SHUT_RDWR)
+        except OSError as error:
+            if is_from_handler(error):
+                raise
 
     def exchange(self, timeout: float) -> bool:
         """Writes what it can, and reads once. Returns whether anything has arrived within the timeout.
@@ -153,10 +154,10 @@ class Connection:
             return False
         try:
             data = self._socket.recv(READ_BYTES)
-        except BlockingIOError:
-            return False
         except OSError as error:
-            return self._break(error)
+            if is_from_handler(error):
+                raise
+            return not isinstance(error, BlockingIOError) and self._break(error)
         if not data:
             return self._break("the connection was closed")
         try:
@@ -171,13 +172,15 @@ class Connection:
             self._write()
         return True
 
+    def _hold(self, holder: object) -> bool:
+        """Acquires the connection and records its holder in one step, which a signal handler cannot split."""
+        return self._holder.setdefault(None, holder) is holder
+
     def _catch_up(self) -> None:
         while self.is_open and self.exchange(0):
             pass
 
     def _break(self, cause: object) -> bool:
-        if isinstance(cause, OSError) and cause.errno is None:  # No system call has raised it.
-            raise cause
         self.close()
         if self._call is not None:
             self._call.fail(grpc.StatusCode.UNAVAILABLE, str(cause))
@@ -198,13 +201,12 @@ class Connection:
     def _write(self) -> None:
         try:
             del self._unsent[: self._socket.send(self._unsent, NO_SIGPIPE)]
-        except BlockingIOError:
-            pass
         except OSError as error:
-            if error.errno is None:
+            if is_from_handler(error):
                 raise
-            self._unsent.clear()  # The peer may have answered before it closed, so reading decides the outcome.
-            self.is_open = False
+            if not isinstance(error, BlockingIOError):
+                self._unsent.clear()  # The peer may have answered before it closed, so reading decides the outcome.
+                self.is_open = False
         self._poll.modify(self._socket, select.POLLIN | select.POLLOUT if self._unsent else select.POLLIN)
 
     def _read_frames(self, data: bytes) -> None:

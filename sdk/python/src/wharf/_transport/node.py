@@ -11,6 +11,7 @@ from . import green
 from .credentials import Credentials
 from .direct import Direct
 from .headers import MAX_HEADER_BYTES, USER_AGENT
+from .interrupts import shielded
 from .sharing import Sharing
 
 MAX_MESSAGE_BYTES = 16 << 20
@@ -85,11 +86,11 @@ class Node:
 
     def is_connecting(self) -> bool:
         """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""
-        return self._state(connect=False) in grpc.ChannelConnectivity.CONNECTING.value
+        return shielded(self._state, connect=False) in grpc.ChannelConnectivity.CONNECTING.value
 
     def connect(self) -> bool:
         """Starts to connect, and returns whether the node has answered."""
-        return self._state(connect=True) in (*grpc.ChannelConnectivity.READY.value, None)
+        return shielded(self._state, connect=True) in (*grpc.ChannelConnectivity.READY.value, None)
 
     def _state(self, connect: bool) -> int | None:
         # The public `subscribe` would poll in a thread per channel, which makes `fork` unsafe.

@@ -13,6 +13,7 @@ but the connection stays open unless it is broken, because a new one would start
 import os
 import threading
 import weakref
+from functools import partial
 from typing import Any
 
 import grpc
@@ -24,7 +25,9 @@ from .._config import Config
 from ..errors import Error, Unavailable, UsageError
 from . import direct, status
 from .credentials import CredentialFiles, Credentials, accepted_files
+from .future import Future
 from .http2 import Call
+from .interrupts import shielded
 from .node import MAX_LONG_CALLS, Lane, Node
 from .operation import Signal
 from .probe import PROBE_TIMEOUT, Probe
@@ -55,8 +58,10 @@ def method_of(request: Message) -> str:
 class Nodes:
     """Safe to use from several threads, and across `fork`."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, shields_calls: bool = True) -> None:
+        """Without `shields_calls`, a unary call saves a thread switch, but a signal handler must not interrupt it."""
         self.config = config
+        self._shields_calls = shields_calls
         self._credentials = CredentialFiles(config)
         self._cursor = 0
         self._cluster: str | None = None
@@ -109,8 +114,10 @@ class Nodes:
                         self._disconnect(address)
                     return (node := self.node(address, lane)), self.ask_status(node, timeout)
 
-                search = self._search = self._search or Search(self._candidates(), self._stagger(), ask)
+                # A search that a signal handler interrupts is dropped, because it may have lost track of an address.
+                search, self._search = self._search or Search(self._candidates(), self._stagger(), ask), None
                 if (found := search.advance(signal)) is None:
+                    self._search = search
                     return None
                 self._conclude(search, found)
             return self.pick(lane)
@@ -120,9 +127,9 @@ class Nodes:
         with self._lock:
             carrier = next((each for each in (node, *node.extras) if len(each.long_calls) < MAX_LONG_CALLS), None)
             if carrier is None:
-                carrier = Node(self.config, node.credentials, node.address, node.lane, extra_of=node)
-                node.extras.add(carrier)
+                carrier = shielded(Node, self.config, node.credentials, node.address, node.lane, extra_of=node)
                 self._all.add(carrier)
+                node.extras.add(carrier)
             carrier.long_calls.add(call)
             return carrier
 
@@ -144,8 +151,9 @@ class Nodes:
                 raise UsageError("the client is closed")
             credentials = self._credentials.get()
             if (node := self._open.get((address, lane))) is None or node.credentials is not credentials:
-                node = self._open[address, lane] = Node(self.config, credentials, address, lane)
+                node = shielded(Node, self.config, credentials, address, lane)
                 self._all.add(node)
+                self._open[address, lane] = node
             return node
 
     def close(self) -> None:
@@ -154,7 +162,7 @@ class Nodes:
             self._closed, self._search = True, None
             nodes, self._open = list(self._all), {}
         for node in nodes:
-            node.close()
+            shielded(node.close)
 
     def metadata(self, node: Node, with_token: bool = True) -> tuple[tuple[str, str], ...]:
         pairs = []
@@ -164,29 +172,35 @@ class Nodes:
             pairs.append(("wharf-cluster", self._cluster))
         return tuple(pairs)
 
-    def start(self, node: Node, method: str, request: bytes, timeout: float | None, with_token: bool = True) -> Any:
-        """Starts one attempt of a unary call, and returns its gRPC future."""
+    def start(self, node: Node, method: str, request: bytes, timeout: float | None, with_token: bool = True) -> Future:
+        """Starts one attempt of a unary call through grpcio."""
         if timeout is not None:
             timeout += wall_clock_lag()  # grpcio adds it to `time.time()`, and compares that with the system's clock.
+        call = Future()
+        start = partial(call.start, node.channel, method, request, timeout, self.metadata(node, with_token))
         try:
-            call: Any = node.channel.unary_unary(method)
-            return call.future(request, timeout=timeout, metadata=self.metadata(node, with_token))
-        except ValueError:
-            if self._closed:
+            if self._shields_calls:
+                shielded(start)
+            else:
+                start()
+        except BaseException as error:
+            call.cancel()
+            if self._closed and isinstance(error, ValueError):
                 raise UsageError("the client is closed") from None
             raise
+        return call
 
-    def start_directly(self, node: Node, method: str, request: bytes, timeout: float) -> Call | None:
+    def start_directly(self, node: Node, method: str, request: bytes, timeout: float, holder: object) -> Call | None:
         """Starts an attempt that blocks its caller. Returns None if the direct connection cannot take it now."""
         if not node.has_served or not direct.is_supported():
             return None
         metadata = self.metadata(node)
-        call = node.direct.start(method, metadata, request, timeout)
+        call = node.direct.start(method, metadata, request, timeout, holder)
         if call is None and self._following_since is None:  # A node that is about to be left is not worth a handshake.
             node.direct.open(metadata)
         return call
 
-    def ask_status(self, node: Node, timeout: float, with_token: bool = True) -> Any:
+    def ask_status(self, node: Node, timeout: float, with_token: bool = True) -> Future:
         return self.start(node, _GET_STATUS, b"", timeout, with_token)
 
     def succeeded(self, node: Node, call: Any) -> None:
@@ -308,7 +322,7 @@ class Nodes:
         return sorted(seeds[self._cursor :] + seeds[: self._cursor], key=lambda seed: seed != leader)
 
     def _conclude(self, search: Search, found: Node) -> None:
-        self._search, self._current, self._maybe_cut_off = None, found.address, False
+        self._current, self._maybe_cut_off = found.address, False
         is_healthy = any(has_answered(call) for _, call in search.probes)
         for node, call in search.probes:
             if node.address == found.address or has_answered(call) or node.is_connecting() or not is_healthy:
@@ -329,9 +343,13 @@ class Nodes:
         if leader not in self.config.addresses:
             if self._cluster and self.config.may_connect(leader):
                 node, self._following_since = self.node(leader), monotonic()
-                self.verifying.add(leader)
-                call = self.ask_status(node, VERIFY_TIMEOUT, with_token=False)
-                call.add_done_callback(lambda call: self._verified(node, call))
+                try:
+                    self.verifying.add(leader)
+                    call = self.ask_status(node, VERIFY_TIMEOUT, with_token=False)
+                    call.add_done_callback(lambda call: self._verified(node, call))
+                except BaseException:
+                    self.verifying.discard(leader)
+                    raise
         elif self._current is not None:
             # A call would need a thread, which makes `fork` unsafe. gRPC keeps trying to connect by itself.
             self._following_since = self._following_since or monotonic()

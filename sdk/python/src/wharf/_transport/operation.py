@@ -11,6 +11,8 @@ from collections.abc import Generator
 from contextlib import closing, suppress
 from typing import Protocol, cast
 
+from .interrupts import is_from_handler
+
 
 class Waitable(Protocol):
     def wait(self, timeout: float) -> None: ...
@@ -27,10 +29,15 @@ class Signal:
         self._woken: asyncio.Future[None] | None = None
 
     def set(self, _source: object = None) -> None:
-        with suppress(RuntimeError):  # It is set already, or the event loop has closed.
+        try:
             self._unset.release()
-            if (woken := self._woken) is None:
-                return
+        except RuntimeError as error:
+            if is_from_handler(error):
+                raise
+            return  # It is set already.
+        if (woken := self._woken) is None:
+            return
+        with suppress(RuntimeError):  # The event loop has closed.
             if (loop := woken.get_loop()) is asyncio._get_running_loop():
                 _wake(woken)
             else:

@@ -28,7 +28,7 @@ MAX_PACKAGES = 1000
 """The server's limit for one request."""
 
 type Send = Callable[[bytes, float], Any]
-"""Starts a `Submit` with a timeout, and returns its gRPC future."""
+"""Starts a `Submit` with a timeout, and returns its `Future`."""
 
 
 class Share(Attempt):
@@ -41,7 +41,6 @@ class Share(Attempt):
 
     def wait(self, timeout: float) -> None:
         self.signal.wait(self.within_deadline(timeout))
-        self._request.send()  # A signal handler can hold up the thread that has opened the request.
 
     async def wait_async(self, timeout: float) -> None:
         await self.signal.wait_async(self.within_deadline(timeout))

@@ -11,12 +11,15 @@ import grpc
 from .._clock import monotonic
 from ..errors import Error
 from . import status
+from .interrupts import shielded
 from .node import Node
 from .nodes import Nodes
 from .operation import Signal
 
 MAX_BUFFERED = 64
 """Responses that are read ahead. Beyond that, HTTP/2 flow control holds the server back."""
+RECHECK_SECONDS = 0.5
+"""How often a reader with a full buffer looks for space, in case its owner was interrupted before notifying it."""
 FORK_WAIT = 1.0
 """Seconds that a fork waits for the reader of a closed stream."""
 
@@ -47,11 +50,14 @@ class Stream:
         self._established = False
         self._requests: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._responses: deque[bytes | Error] = deque()
-        self._space = threading.Semaphore(MAX_BUFFERED)
+        self._taken = Signal()
         self._reader = _Reader(target=self._read, name="wharf-stream", daemon=True)
-        start: Any = node.channel.stream_stream(method)
-        self._call = start(iter(self._requests.get, None), metadata=nodes.metadata(node))
-        self._reader.start()
+        self._call: Any = None
+        try:
+            shielded(self._open, method)
+        except BaseException:
+            self.close()
+            raise
 
     def send(self, request: bytes) -> None:
         self._requests.put(request)
@@ -65,10 +71,10 @@ class Stream:
             if self._nodes.is_unresponsive(self.node, self.last_heard, response_due):
                 raise self.timed_out()
             return None
-        response = self._responses.popleft()
-        if isinstance(response, Error):
+        if isinstance(response := self._responses[0], Error):
             raise response
-        self._space.release()
+        self._responses.popleft()
+        self._taken.set()
         return response
 
     def has_response(self) -> bool:
@@ -84,11 +90,20 @@ class Stream:
         return status.unresponsive(self.node.address)
 
     def close(self) -> None:
+        shielded(self._close)
+
+    def _open(self, method: str) -> None:
+        start: Any = self.node.channel.stream_stream(method)
+        self._call = start(iter(self._requests.get, None), metadata=self._nodes.metadata(self.node))
+        self._reader.start()
+
+    def _close(self) -> None:
         self._reader.closed = True
-        self._call.cancel()
+        if (call := self._call) is not None:
+            call.cancel()
         self.node.long_calls.discard(self)
         self.end_requests()
-        self._space.release()
+        self._taken.set()
 
     def _read(self) -> None:
         end: Error = StreamEnded(f"{self.node.address} ended the stream")
@@ -100,12 +115,15 @@ class Stream:
                 self.last_heard = monotonic()
                 self._responses.append(response)
                 self.signal.set()
-                self._space.acquire()
-        except grpc.RpcError:
+                while len(self._responses) > MAX_BUFFERED and not self._reader.closed:
+                    self._taken.wait(RECHECK_SECONDS)
+        except grpc.RpcError as error:
+            error.__traceback__ = None  # The error is the call itself, so this is a reference cycle.
             if not self._reader.closed:
                 self._established |= bool(self._call.initial_metadata())
                 end = self._nodes.failed(self.node, self._call)
         finally:
+            self._call = None  # Its finalizer takes grpcio's locks, so it must not run on the main thread.
             self._responses.append(end)
             self.signal.set()
 

@@ -8,7 +8,9 @@ from google.protobuf.message import Message
 
 from .. import proto
 from .._convert import Duration, seconds
+from .attempt import Attempt
 from .call import ATTEMPT_SECONDS, Context, Repeat, retry
+from .interrupts import is_main_thread
 from .node import Lane, Node
 from .operation import Operation, Signal
 
@@ -42,15 +44,16 @@ def _start(
     data: bytes,
     timeout: float,
     signal: Signal,
-) -> Operation[Any]:
+) -> Operation[Attempt | None]:
     nodes, sharing = context.nodes, node.sharing
     if node.lane is not Lane.CALLS:
         return None
-    if may_share:
+    # An exception of a signal handler must not fail the submits of other threads.
+    if may_share and not (context.blocks and is_main_thread()):
         sharing.callers.add(signal)
         if len(sharing.callers) > 1:
             # A node answers shortly before a request's deadline, so callers with other timeouts get other requests.
             send, loop = partial(nodes.start, node, method), None if context.blocks else asyncio.get_running_loop()
             if share := (yield from sharing.join(data, timeout, signal, send, loop, limit)):
                 return share
-    return nodes.start_directly(node, method, data, timeout) if context.blocks else None
+    return nodes.start_directly(node, method, data, timeout, signal) if context.blocks else None
