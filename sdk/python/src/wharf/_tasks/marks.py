@@ -38,8 +38,8 @@ def read(name: str, content_type: str, label: str = "") -> str:
 
 def read_unset(data: bytes, content_type: str = "", label: str = "") -> str:
     """Like `read`, but first looks after the JSON in `data`."""
-    bits = data[len(data.rstrip(b" \t")) :].partition(_TRAILER_START)[2].translate(_TO_BITS)
-    if not bits:
+    trailer = data[len(data.rstrip(b" \t")) :]
+    if not (bits := trailer and trailer.partition(_TRAILER_START)[2].translate(_TO_BITS)):
         return read(UNSET, content_type, label)
     return base64.b64encode(int(bits, 2).to_bytes((len(bits) + 7) // 8, "big")).decode()
 

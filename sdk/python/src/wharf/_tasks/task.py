@@ -234,12 +234,12 @@ class BaseTask[**P, R]:
 
     def _load_arguments(self, delivery: Delivery | AsyncDelivery) -> tuple[Sequence[Any], Mapping[str, Any]]:
         try:
-            signature = self._signature()
+            signature, data = self._signature(), delivery.payload
             parse = loads if signature.may_have_decimals else json.loads
-            if not isinstance(payload := parse(delivery.payload) if delivery.payload else {}, dict):
+            if not isinstance(payload := parse(data) if data else {}, dict):
                 raise TypeError("the payload must be a JSON object of arguments by name")
             label = delivery._package.labels.get(marks.LABEL, "")
-            return signature.load_arguments(payload, delivery.payload, delivery.content_type, label)
+            return signature.load_arguments(payload, data, delivery.content_type, label)
         except (TypeError, ValueError) as error:
             if isinstance(error, unknown.UnknownKey):
                 unknown.snooze(delivery, f"task {self.name}: {error.problem}")
