@@ -24,9 +24,10 @@ from . import green
 def is_from_handler(error: BaseException) -> bool:
     """Whether a signal handler has raised an error that was caught directly around a call of C code.
 
-    C code adds no frame to the traceback, whereas a handler adds its own.
+    C code adds no frame to the traceback, whereas a handler adds its own. gevent replaces locks and sockets with
+    Python code, so its errors cannot be told from a handler's.
     """
-    return error.__traceback__ is not None and error.__traceback__.tb_next is not None
+    return error.__traceback__ is not None and error.__traceback__.tb_next is not None and not green.is_patched()
 
 
 def is_main_thread() -> bool:
