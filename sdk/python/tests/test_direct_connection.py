@@ -4,10 +4,12 @@ import base64
 import random
 import signal
 import socket
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from traceback import walk_stack
 
 import h2.config
 import h2.connection
@@ -346,14 +348,26 @@ def test_a_signal_handler_can_submit_during_a_call(server, producer, on_signal):
 
 
 def test_closing_the_client_ends_its_call_and_its_thread(server, warm_up):
-    others = set(threading.enumerate())
+    def keepers():
+        frames = sys._current_frames().items()
+        return {id for id, top in frames if any(frame.f_code.co_name == "_keep" for frame, _ in walk_stack(top))}
+
+    others = keepers()
     with ThreadPoolExecutor() as threads, wharf.Client(server.addr) as client:
         warm_up(client)
-        (keeper,) = (each for each in set(threading.enumerate()) - others if each.name == "wharf-connection")
+        (keeper,) = keepers() - others
         server.script.append(lambda _: client.close())
         error = threads.submit(client.submit, "jobs").exception(SOON)
     assert (type(error), error.outcome_unknown) == (wharf.UsageError, True)
-    until(lambda: not keeper.is_alive())
+    until(lambda: keeper not in keepers())
+
+
+def test_an_idle_client_has_no_thread_that_a_script_would_wait_for(node, queue, warm_up):
+    others = set(threading.enumerate())
+    with wharf.Client(node.addr) as client:
+        warm_up(client, queue)
+        client.get_queue(queue)
+        until(lambda: set(threading.enumerate()) <= others)
 
 
 def test_a_silent_connection_is_replaced(node, client, queue, warm_up, monkeypatch):

@@ -6,6 +6,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from pathlib import Path
 from types import CodeType
 
@@ -15,6 +16,7 @@ import wharf
 from support import SOON, until
 from wharf import proto
 from wharf._transport import stream
+from wharf._transport.interrupts import shielded
 from wharf._transport.nodes import Nodes
 from wharf.testing import Cluster
 
@@ -113,6 +115,24 @@ def test_a_call_through_grpcio(node: Cluster, queue: str, call: str) -> None:
     for _ in interruptions(lambda: CALLS[call](client, queue)):
         in_thread(lambda: CALLS[call](client, queue)).result(SOON)
     client.close()
+
+
+def test_a_handler_that_runs_inside_a_debugger() -> None:
+    """A trace function is Python code, so a handler can then also run before any line."""
+
+    def trace(_frame: object, event: str, _argument: object) -> object:
+        if event == "line" and next(lines) == point:
+            raise Interrupt
+        return trace
+
+    for point in itertools.count():  # noqa: B007
+        lines = itertools.count()
+        with suppress(Interrupt):
+            sys.settrace(trace)
+            assert shielded(int, "7") == 7
+            sys.settrace(None)
+            break
+    assert point > 5
 
 
 def test_a_first_call_that_searches_for_a_node(node: Cluster, queue: str) -> None:

@@ -777,7 +777,7 @@ def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:
 def _build[T](cls: type[T], values: Mapping[str, Any], **overrides: Any) -> T:
     """Creates a dataclass from the fields of a message. Fields that the class lacks are ignored."""
     merged = {**values, **overrides}
-    return cls(**{name: merged[name] for name in _field_names(cls)})
+    return cls(**{name: merged[name] for name in _field_names(cls)})  # type: ignore[arg-type]
 
 
 @functools.cache

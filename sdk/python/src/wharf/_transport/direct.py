@@ -8,6 +8,7 @@ Otherwise the node would close the connection after a few idle seconds, and each
 handshake.
 """
 
+import _thread
 import logging
 import os
 import random
@@ -35,21 +36,18 @@ FORK_WAIT = 1.0
 _GET_STATUS = proto.METHODS["wharf.v1.GetStatusRequest"]
 
 log = logging.getLogger("wharf")
-
-
-class _Keeper(threading.Thread):
-    connected: threading.Event
+_connects: set[threading.Event] = set()
+"""One for each thread that is connecting."""
 
 
 def _await_connects() -> None:
     """A child that is forked while a thread is inside the resolver or OpenSSL inherits their locks."""
-    for thread in threading.enumerate():
-        if isinstance(thread, _Keeper):
-            thread.connected.wait(FORK_WAIT)
+    for connected in _connects.copy():
+        connected.wait(FORK_WAIT)
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_await_connects)
+    os.register_at_fork(before=_await_connects, after_in_child=_connects.clear)
 
 
 def is_supported() -> bool:
@@ -96,11 +94,12 @@ class Direct:
 
     def _start_keeper(self, metadata: Metadata) -> None:
         if self._keeping.acquire(blocking=False):
-            keeper = _Keeper(target=lambda: self._keep(metadata, connected), name="wharf-connection", daemon=True)
-            keeper.connected = connected = threading.Event()
+            _connects.add(connected := threading.Event())
             try:
-                keeper.start()
+                # Not a `threading.Thread`: a script that waits for all of those to end would never finish.
+                _thread.start_new_thread(self._keep, (metadata, connected))
             except RuntimeError as error:  # The interpreter is exiting, or the process is at its limit of threads.
+                _connects.discard(connected)
                 log.debug("submits to %s stay on grpcio: %s", self._address, error)
 
     def _block(self, method: str, metadata: Metadata) -> bytes:
@@ -114,6 +113,7 @@ class Direct:
             try:
                 connection = self._connect()
             finally:
+                _connects.discard(connected)
                 connected.set()
             with closing(connection):
                 if self._knows_leader(connection, metadata):
