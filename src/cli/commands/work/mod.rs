@@ -57,7 +57,7 @@ Environment of the command:
   WHARF_KIND, WHARF_SUBJECT, WHARF_CONTENT_TYPE       empty if the package has none
   WHARF_GROUP, WHARF_BATCH                            likewise
   WHARF_INPUTS                                        a file with its dependencies' results, if any
-  WHARF_LABELS                                        all labels, as a JSON object
+  WHARF_LABELS                                        all labels, as a JSON object; unset above 127 KiB
   WHARF_LABEL_USER_ID                                 the label user-id, and so on
   TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
   WHARF_CHILDREN                                      a file for child packages
