@@ -3,7 +3,7 @@
 use tonic::Code;
 
 use super::call::Repeat;
-use super::{Client, Erasure, ErasureReport, ErasureStage, Error};
+use super::{Client, Erasure, ErasureReport, ErasureStage, Error, ids};
 
 impl Client {
     /// Erases the matching packages, and returns once no member has their data. It needs `admin`, and can take minutes.
@@ -22,13 +22,17 @@ impl Client {
         mut erasure: Erasure,
         mut progress: impl FnMut(&ErasureReport),
     ) -> Result<ErasureReport, Error> {
+        // If the server chose the id, a retry of the first call would start a second erasure, and report that one's counts.
+        if erasure.erasure_id.is_empty() {
+            erasure.erasure_id = ids::mint(self.nodes.env());
+        }
         loop {
             let report = self.call(Repeat::Safe, erasure.clone()).await?;
             progress(&report);
             match report.stage() {
                 ErasureStage::Done => return Ok(report),
                 ErasureStage::Failed => return Err(Error::refused(Code::FailedPrecondition, report.error)),
-                _ => erasure.erasure_id = report.erasure_id,
+                _ => {}
             }
         }
     }

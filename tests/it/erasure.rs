@@ -183,6 +183,21 @@ async fn an_erasure_that_loses_its_leader_names_it_and_can_be_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn an_erasure_whose_first_call_is_repeated_reports_what_it_erased() {
+    let mut ctx = start(3).await;
+    sh(&ctx, "wharf queue create jobs; wharf submit jobs $M").await.ok();
+    let (leader, follower) = (ctx.cluster.leader().await.unwrap(), ctx.cluster.follower().await.unwrap());
+    // The first call goes to the follower. The frozen node delays its response, so the client repeats it on the leader.
+    let frozen = ctx.cluster.ids().into_iter().find(|node| ![leader, follower].contains(node)).unwrap();
+    ctx.cluster.freeze(frozen).unwrap();
+    let client = ctx.cluster.client_of(&[follower, leader]).unwrap();
+    let erasure = Erasure { all_queues: true, contains: MARKER.into(), ..Erasure::default() };
+    let report = client.erase(erasure, |_| ctx.cluster.thaw(frozen).unwrap()).await.unwrap();
+    assert_eq!((report.packages, report.stored_packages), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_erasure_asks_first_names_what_it_cannot_remove_and_keeps_to_its_selector() {
     let ctx = start(1).await;
     let setup = "for queue in a b; do

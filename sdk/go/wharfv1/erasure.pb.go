@@ -99,7 +99,8 @@ type EraseRequest struct {
 	Labels map[string]string `protobuf:"bytes,5,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Only count the packages, and look for `holders`.
 	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// Empty to start an erasure. Otherwise the id from the previous response.
+	// Identifies the erasure. A new id starts one. Choose a random id before the first call, so that retrying that call cannot
+	// start a second erasure. If it is empty, the server chooses one.
 	ErasureId     string `protobuf:"bytes,7,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -189,7 +190,7 @@ type EraseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Cluster revision at which the request was served.
 	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
-	// Identifies the erasure in the next request.
+	// The id of the request, or the one that the server has chosen.
 	ErasureId string `protobuf:"bytes,2,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
 	// How far it has come.
 	Stage EraseResponse_Stage `protobuf:"varint,3,opt,name=stage,proto3,enum=wharf.v1.EraseResponse_Stage" json:"stage,omitempty"`

@@ -31,8 +31,8 @@ const (
 // See `PackageService` for the conventions and errors common to all services. This needs `admin` and machine version 10.
 type ErasureServiceClient interface {
 	// Purges the matching packages by force, deletes their history, and rewrites every file in which a member may still have
-	// them. That can take minutes, so the call returns the progress after about a second. Repeat it with the `erasure_id` of the
-	// response until `stage` is DONE or FAILED. Only DONE means that the data is gone.
+	// them. That can take minutes, so the call returns the progress after about a second. Repeat it with the same `erasure_id`
+	// until `stage` is DONE or FAILED. Only DONE means that the data is gone.
 	//
 	// An erasure continues if its caller disconnects. If the leader changes, the next call starts it again. Idempotent.
 	Erase(ctx context.Context, in *EraseRequest, opts ...grpc.CallOption) (*EraseResponse, error)
@@ -63,8 +63,8 @@ func (c *erasureServiceClient) Erase(ctx context.Context, in *EraseRequest, opts
 // See `PackageService` for the conventions and errors common to all services. This needs `admin` and machine version 10.
 type ErasureServiceServer interface {
 	// Purges the matching packages by force, deletes their history, and rewrites every file in which a member may still have
-	// them. That can take minutes, so the call returns the progress after about a second. Repeat it with the `erasure_id` of the
-	// response until `stage` is DONE or FAILED. Only DONE means that the data is gone.
+	// them. That can take minutes, so the call returns the progress after about a second. Repeat it with the same `erasure_id`
+	// until `stage` is DONE or FAILED. Only DONE means that the data is gone.
 	//
 	// An erasure continues if its caller disconnects. If the leader changes, the next call starts it again. Idempotent.
 	Erase(context.Context, *EraseRequest) (*EraseResponse, error)
