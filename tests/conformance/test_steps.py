@@ -590,6 +590,25 @@ def test_a_cancelled_job_that_registers_an_undo_and_returns_is_rolled_back(worke
     check_refunds(job, "refund")
 
 
+@pytest.mark.needs("rollbacks")
+@pytest.mark.parametrize("rest", [[], [block("continue", step("next"))]], ids=["return", "continue"])
+def test_a_rollback_in_place_of_the_end_replays_the_last_signal(worker, tmp_path, rest):
+    """The worker does not know of the cancellation, so the cluster starts the rollback."""
+    program = block(
+        "seq", undo("release"), step("reserve"), sleep("nap"), leaf("signal", "paid"), undo("refund"), *rest
+    )
+    job = worker.submit(program, {"after": "paid", "gate": str(tmp_path / "gate")})
+    job.finish("reserve")
+    job.suspended()
+    job.client.signal(*job.ref, "paid", "early")
+    job.client.end_sleep(*job.ref, "nap")
+    job.wait(lambda run: ("paid", "early") in run.seen, "the signal")
+    job.client.cancel(*job.ref, graceful=True)
+    (tmp_path / "gate").touch()
+    job.close()
+    assert (job.ended().last_failure.code, calls(job)) == ("ROLLED_BACK", {"reserve": 1, "refund": 1, "release": 1})
+
+
 @pytest.mark.needs("first", "rollbacks")
 def test_a_loser_cannot_continue_the_job_with_the_result_of_its_child(worker):
     loser = block("seq", call("pay"), block("continue", step("ship")))

@@ -21,7 +21,12 @@ func seen(name string) *wharfv1.StepRecord {
 
 func registersUndo(record *wharfv1.StepRecord) bool { return record.Observation.GetUndo() }
 
-func abandonsChild(record *wharfv1.StepRecord) bool { return record.Observation.GetAbandoned() }
+// mustPrecedeEnd reports whether the cluster needs a record even if the run completes. That leaves a dead child as it is,
+// unless the child is abandoned. And the cluster rolls a cancelled package back instead, in a replay that takes only the
+// recorded signals.
+func (r *Run) mustPrecedeEnd(record *wharfv1.StepRecord) bool {
+	return record.Observation.GetAbandoned() || r.hasUndo && record.Observation.GetSignal() != ""
+}
 
 // queue adds records to the next request. A rollback records only its undos.
 func (r *Run) queue(order uint32, records ...*wharfv1.StepRecord) {

@@ -140,8 +140,7 @@ func (r *Run) settleUndos(err error) error {
 		return cmp.Or(r.prepareRollback(), startRollback(""))
 	case err != nil && slices.ContainsFunc(r.queued, registersUndo) && !continues(err):
 		return cmp.Or(r.flush(), err)
-	// A completion leaves a dead child as it is, unless that is abandoned.
-	case err == nil && slices.ContainsFunc(r.queued, abandonsChild):
+	case err == nil && slices.ContainsFunc(r.queued, r.mustPrecedeEnd):
 		return r.flush()
 	}
 	return err

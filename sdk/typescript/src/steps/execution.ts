@@ -130,8 +130,7 @@ export class Execution {
     scheduler.stop((this.#stop ??= HANDLER_ENDED));
     const succeeds =
       (own.kind === "done" || !!this.#suspension) && !this.#verdict && !this.#aborted && !this.#writeFailed;
-    // The end of the run leaves a dead child as it is, unless that is abandoned.
-    if (succeeds && (this.#suspension?.snooze !== undefined || this.#journal.hasAbandoned)) await scheduler.commit();
+    if (succeeds && (this.#suspension?.snooze !== undefined || this.#journal.mustPrecedeEnd)) await scheduler.commit();
     if (!scheduler.drained) await scheduler.drain(succeeds);
     const endsRun = succeeds && (!this.#suspension || this.#suspension.continuation);
     if (this.#journal.hasDeferred && !endsRun && !this.#writeFailed) await this.#commitUndos();

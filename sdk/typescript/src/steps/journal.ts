@@ -41,9 +41,15 @@ export class Journal {
     return this.#queued.length > 0;
   }
 
-  /** True if the cluster has yet to learn that a child is no longer wanted. */
-  get hasAbandoned(): boolean {
-    return this.#queued.some(({ observation }) => observation?.abandoned);
+  /**
+   * True if the cluster needs a record even if the run completes or continues. That leaves a dead child as it is,
+   * unless the child is abandoned. And the cluster rolls a cancelled package back instead, in a replay that takes only
+   * the recorded signals.
+   */
+  get mustPrecedeEnd(): boolean {
+    return [...this.#deferred, ...this.#queued].some(
+      ({ observation }) => observation?.abandoned || (this.mayRollBack && observation?.signal),
+    );
   }
 
   get hasDeferred(): boolean {

@@ -487,9 +487,13 @@ impl Journal {
         self.take_all()
     }
 
-    /// Takes all records if a child is abandoned, because the end of a run leaves a dead child as it is.
-    pub fn take_abandoned(&mut self) -> Option<Vec<StepRecord>> {
-        if self.abandoned.is_empty() || self.is_rolling_back { None } else { self.take_all() }
+    /// Takes all records if the cluster needs one even though the run completes or continues. That leaves a dead child as it is,
+    /// unless the child is abandoned. And the cluster rolls a cancelled package back instead, in a replay that takes only the
+    /// recorded signals.
+    pub fn take_before_end(&mut self) -> Option<Vec<StepRecord>> {
+        let mut actions = self.outcomes.iter().filter_map(|record| record.observation.as_ref()?.action.as_ref());
+        let has_signal = self.has_undo && actions.any(|action| matches!(action, Action::Signal(_)));
+        if (has_signal || !self.abandoned.is_empty()) && !self.is_rolling_back { self.take_all() } else { None }
     }
 
     /// Drops what the replay of a rollback has decided. The cluster would refuse it.

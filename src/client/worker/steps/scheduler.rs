@@ -520,9 +520,9 @@ impl Scheduler {
         }
         match (&self.stopped, &self.pause) {
             (None, Some(Pause::RollBack(_))) => self.poll_before_rollback(),
-            (None, Some(Pause::Continue(_))) => Poll::Ready(self.journal.take_abandoned()),
+            (None, Some(Pause::Continue(_))) => Poll::Ready(self.journal.take_before_end()),
             (None, Some(_)) => Poll::Ready(None),
-            (None, None) if !has_failed => Poll::Ready(self.journal.take_abandoned()),
+            (None, None) if !has_failed => Poll::Ready(self.journal.take_before_end()),
             _ => Poll::Ready(self.journal.take_undos()),
         }
     }

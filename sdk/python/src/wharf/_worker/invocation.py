@@ -114,7 +114,7 @@ def _remaining_work(run: Run, error: BaseException | None) -> Iterator[Reply | U
                 run.handle(failure)
         yield from run.scheduler.commit()
     elif (error is None and run.is_active) or isinstance(run.ending, proto.ContinuePackageRequest):
-        if run.journal.has_abandoned:  # The end of the run leaves a dead child as it is.
+        if run.journal.must_precede_end:
             yield from run.scheduler.commit()
     elif run.journal.has_unsent:
         yield from run.scheduler.commit()

@@ -22,9 +22,14 @@ class Journal:
         self._history = history
 
     @property
-    def has_abandoned(self) -> bool:
-        """Whether the cluster has yet to learn that a child is no longer wanted."""
-        return any(record.observation.abandoned for record, _ in self.queued)
+    def must_precede_end(self) -> bool:
+        """Whether the cluster needs a record even if the run completes or continues.
+
+        That leaves a dead child as it is, unless the child is abandoned. And the cluster rolls a cancelled package back
+        instead, in a replay that takes only the recorded signals.
+        """
+        observations = [record.observation for record in (*self.unsent, *(record for record, _ in self.queued))]
+        return any(each.abandoned or (self.has_undos and each.signal) for each in observations)
 
     @property
     def has_unsent(self) -> bool:

@@ -71,6 +71,10 @@ final class Journal {
         return queued.stream().anyMatch(record -> record.getObservation().getUndo());
     }
 
+    boolean hasQueuedSignal() {
+        return queued.stream().anyMatch(record -> record.getObservation().hasSignal());
+    }
+
     /** Commits what the handler has seen and handled. The names of undos wait for another record, or for a flush. */
     void commit() {
         queueHandled();

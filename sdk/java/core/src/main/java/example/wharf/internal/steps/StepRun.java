@@ -497,6 +497,9 @@ public final class StepRun {
             }
             if (error != null && !continues && journal.hasQueuedUndo()) {
                 journal.flush();
+            } else if (discardsUndos && journal.hasQueuedSignal()) {
+                // The cluster rolls a cancelled job back instead, in a replay that takes only the recorded signals.
+                journal.flush();
             }
             return error;
         } catch (AttemptFailure | Suspension e) {
