@@ -193,8 +193,10 @@ async fn an_erasure_whose_first_call_is_repeated_reports_what_it_erased() {
     ctx.cluster.freeze(frozen).unwrap();
     let client = ctx.cluster.client_of(&[follower, leader]).unwrap();
     let erasure = Erasure { all_queues: true, contains: MARKER.into(), ..Erasure::default() };
-    let report = client.erase(erasure, |_| ctx.cluster.thaw(frozen).unwrap()).await.unwrap();
-    assert_eq!((report.packages, report.stored_packages), (1, 1));
+    let mut counts = (0, 0);
+    let error = client.erase(erasure, |report| counts = (report.packages, report.stored_packages)).await.unwrap_err();
+    assert!(error.to_string().contains(&format!("incomplete on node {frozen}")), "{error}");
+    assert_eq!(counts, (1, 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
