@@ -46,6 +46,7 @@ class Node:
         self.extras: weakref.WeakSet[Node] = weakref.WeakSet()
         """Further connections for the long calls that exceed the limit of this one."""
         self.extra_of = extra_of
+        self.has_had_submit = False
         self.has_served = False
         self.sharing = Sharing(BATCH_BYTES)
         self.direct = Direct(config, credentials, address, HANDSHAKE_SECONDS)

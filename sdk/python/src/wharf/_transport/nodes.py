@@ -192,7 +192,9 @@ class Nodes:
 
     def start_directly(self, node: Node, method: str, request: bytes, timeout: float, holder: object) -> Call | None:
         """Starts an attempt that blocks its caller. Returns None if the direct connection cannot take it now."""
-        if not node.has_served or not direct.is_supported():
+        # A script that submits only once would pay for a second handshake in vain.
+        is_first, node.has_had_submit = not node.has_had_submit, True
+        if is_first or not node.has_served or not direct.is_supported():
             return None
         metadata = self.metadata(node)
         call = node.direct.start(method, metadata, request, timeout, holder)
