@@ -243,7 +243,8 @@ class Trial:
         steps = job.client.steps(*job.ref)
         with job.frozen():
             self.check_runs()
-        completed = {step.name for step in steps if (step.type, step.status) == ("RUN", "COMPLETED")}
+        ran = [step.name for step in steps if (step.type, step.status) == ("RUN", "COMPLETED")]
+        completed = {name.partition("@lost-")[0] for name in ran}  # A late branch stores its undos with this suffix.
         effects: dict[str, object] = {
             "completed": completed.difference(plan.dropped, self.undos, [ADDED]),
             "unread": sorted(step.value() for step in steps if step.type == "MESSAGE"),
