@@ -42,8 +42,12 @@ func (b *Branch) claim(name string, kind wharfv1.Step_Type, undo bool) (*wharfv1
 	return step, r.checkName(name)
 }
 
-// refuse blocks the call of a late branch, which takes no name, until the branch is abandoned.
-func (b *Branch) refuse() error { return b.block(&call{}) }
+// refuse blocks the call of a late branch, which takes no name, until the branch is abandoned. Like any call, it
+// handles the failures that the branch has received, so that a replay takes the same path to its undos.
+func (b *Branch) refuse() error {
+	b.run.handled, b.caught = append(b.run.handled, b.caught...), nil
+	return b.block(&call{})
+}
 
 // Wait blocks until the cluster has finished all of the steps, and returns a value for each. Only children can be
 // several. An error means that the branch must return.
