@@ -225,8 +225,10 @@ class Trial:
         for run in self.job.runs.values():
             for index, (actual, expected) in enumerate(zip(self.outcomes(run), planned, strict=False)):
                 allowed = planned[: self.reordered] if index < self.reordered else [expected]
-                if self.cancelled_at is not None and expected[1] == "CANCEL_REQUESTED" and actual[0] == expected[0]:
-                    continue  # As in `outcomes`, the remaining children of a loser may have completed.
+                if self.cancelled_at is not None and expected[1] == "CANCEL_REQUESTED":
+                    # As in `outcomes`, the remaining children of a loser may have completed.
+                    (call,) = (part for part in walk(self.plan.program) if part.get("name") == expected[0])
+                    allowed = [*allowed, (expected[0], ["work"] * len(children_of(call)))]
                 assert actual in allowed, f"run {run.fence} saw {actual} instead of {expected}"
             for name in run.started:
                 if name in self.undos:
