@@ -27,7 +27,7 @@
     <dependency>
       <groupId>example.wharf</groupId>
       <artifactId>wharf-spring-boot-starter</artifactId>
-      <version>0.6.0</version>
+      <version>0.7.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>

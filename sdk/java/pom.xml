@@ -5,7 +5,7 @@
   <!-- The artifacts are not published. The group id is under the reserved domain .example, which nobody can own. -->
   <groupId>example.wharf</groupId>
   <artifactId>wharf-parent</artifactId>
-  <version>0.6.0</version>
+  <version>0.7.0</version>
   <packaging>pom</packaging>
 
   <modules>

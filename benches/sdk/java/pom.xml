@@ -4,7 +4,7 @@
   <parent>
     <groupId>example.wharf</groupId>
     <artifactId>wharf-parent</artifactId>
-    <version>0.6.0</version>
+    <version>0.7.0</version>
     <relativePath>../../../sdk/java</relativePath>
   </parent>
 
