@@ -260,7 +260,7 @@ pub enum LogFormat {
 pub struct Upgrade {
     /// Keeps the machine version until `wharf cluster finalize`, so that an upgrade can be rolled back.
     pub hold_version: bool,
-    /// Starts on data from before machine version 9, which the leader then raises. That cannot be rolled back.
+    /// Starts on data from before machine version 10, which the leader then raises. That cannot be rolled back.
     pub old_data: bool,
 }
 

@@ -6,7 +6,7 @@
 //!
 //! The `store` appends each row's value to a file (`values`), and puts its key and location into sled (`index`). `search` reads
 //! them. When the history is too large, `shares` chooses a queue, which loses its successes before its failures (`entry`). A history
-//! from an earlier release stays in its `legacy` layout until the upgrade is finalized, and then goes through a `conversion`.
+//! from an earlier release has a `legacy` layout, and goes through a `conversion` when it is opened.
 //!
 //! Invariants: a row's key is derived from its event, so writes are idempotent. The covered revision is written with or after its
 //! rows. Missing revisions are recorded as gaps. Age, size and disk space are bounded.
@@ -37,7 +37,6 @@ pub use details::{Log, Omission, Payload};
 pub use erasure::{Owner, Pass, Rewrite};
 use index::Index;
 use kv::{Kv, Source, Writes};
-use legacy::Legacy;
 pub use pattern::Pattern;
 use rows::Bounds;
 pub use rows::{Attempt, Failure, Finished, Gap, Options, Row};
@@ -110,9 +109,7 @@ pub struct Page {
 
 pub struct History {
     store: Store,
-    /// While there is one, it has all rows and answers the queries.
-    legacy: Option<Legacy>,
-    /// Set while the legacy store is being copied. New rows then go to both.
+    /// Set while a legacy store is being copied.
     conversion: Option<Conversion>,
     dir: PathBuf,
     keep: Retention,
@@ -152,15 +149,12 @@ impl Progress {
 impl History {
     pub fn open(dir: &Path, keep: Retention) -> Result<Self, Error> {
         RealDisk.create_dir(dir)?;
-        let store = Store::open(Index::open(dir)?, Arc::new(RealDisk), dir, keep.file_bytes())?;
-        let conversion = Conversion::resume(&store)?;
-        let mut history = Self { store, legacy: None, conversion: None, dir: dir.to_owned(), keep };
-        if legacy::is_in(dir) && !conversion.as_ref().is_some_and(Conversion::is_done) {
-            (history.legacy, history.conversion) = (Some(Legacy::open(dir)?), conversion);
-        } else {
+        let mut store = Store::open(Index::open(dir)?, Arc::new(RealDisk), dir, keep.file_bytes())?;
+        let conversion = Conversion::open(dir, &mut store)?;
+        if conversion.is_none() {
             legacy::remove(dir)?;
         }
-        Ok(history)
+        Ok(Self { store, conversion, dir: dir.to_owned(), keep })
     }
 
     /// An in-memory store, for simulations and tests.
@@ -171,29 +165,16 @@ impl History {
     fn simulated(index: Index, keep: Retention) -> Self {
         let dir = PathBuf::from("/history");
         let store = Store::open(index, Arc::new(SimDisk::new()), &dir, keep.file_bytes()).expect("the store is empty");
-        Self { store, legacy: None, conversion: None, dir, keep }
-    }
-
-    fn source(&self) -> &dyn Source {
-        match &self.legacy {
-            Some(legacy) => &legacy.kv,
-            None => &self.store,
-        }
+        Self { store, conversion: None, dir, keep }
     }
 
     /// The last revision that has been recorded, skipped or included in a gap. 0 for an empty store.
     pub fn covered(&self) -> u64 {
-        let legacy = self.legacy.as_ref().map(|legacy| legacy.progress.covered);
-        let current = self.writes_store().then_some(self.store.progress.covered);
-        legacy.into_iter().chain(current).min().unwrap_or(0)
-    }
-
-    fn writes_store(&self) -> bool {
-        self.legacy.is_none() || self.conversion.is_some()
+        self.store.progress.covered
     }
 
     pub fn sums(&self) -> Totals {
-        self.legacy.as_ref().map_or(self.store.progress, |legacy| legacy.progress).sums
+        self.store.progress.sums
     }
 
     pub fn disk_bytes(&self) -> u64 {
@@ -211,8 +192,8 @@ impl History {
 
     /// Atomically writes rows and advances the covered revision. It deletes nothing.
     pub fn write(&mut self, rows: &[Row], covered: u64) -> Result<(), Error> {
-        self.add_to_store(rows)?;
-        self.cover(rows, covered)?;
+        self.add(rows)?;
+        self.cover(covered);
         self.commit()
     }
 
@@ -221,24 +202,21 @@ impl History {
     /// A log must directly precede its attempt, and a payload must precede the end of its package.
     pub fn record(&mut self, rows: &[Row], covered: u64, now: Wall) -> Result<(), Error> {
         for rows in rows.chunk_by(|row, _| matches!(row, Row::Log(_))) {
-            self.add_to_store(rows)?;
+            self.add(rows)?;
             if self.store.pending_bytes() >= self.keep.batch_bytes() {
                 self.enforce_limits(now)?;
             }
         }
-        self.cover(rows, covered)
+        self.cover(covered);
+        Ok(())
     }
 
-    fn add_to_store(&mut self, rows: &[Row]) -> Result<(), Error> {
-        if self.writes_store() { rows.iter().try_for_each(|row| self.store.add(row)) } else { Ok(()) }
+    fn add(&mut self, rows: &[Row]) -> Result<(), Error> {
+        rows.iter().try_for_each(|row| self.store.add(row))
     }
 
-    /// Advances the covered revision. A legacy store gets the rows with it.
-    fn cover(&mut self, rows: &[Row], covered: u64) -> Result<(), Error> {
-        if self.writes_store() {
-            self.store.progress.covered = self.store.progress.covered.max(covered);
-        }
-        self.legacy.as_mut().map_or(Ok(()), |legacy| legacy.write(rows, covered))
+    fn cover(&mut self, covered: u64) {
+        self.store.progress.covered = self.store.progress.covered.max(covered);
     }
 
     pub fn write_gap(&mut self, gap: Gap) -> Result<(), Error> {
@@ -252,23 +230,17 @@ impl History {
     /// Commits, and flushes any writes since the last flush.
     pub fn flush(&mut self) -> Result<(), Error> {
         self.commit()?;
-        self.store.index.flush()?;
-        self.legacy.as_mut().map_or(Ok(()), |legacy| legacy.kv.flush())
+        self.store.index.flush()
     }
 
     /// Deletes a bounded number of rows that exceed the age or size limit. Returns true if there may be more to delete.
     pub fn trim(&mut self, now: Wall) -> Result<bool, Error> {
-        match self.legacy.as_mut().filter(|_| self.conversion.is_none()) {
-            Some(legacy) => legacy.trim(now, self.keep),
-            None => self.store.trim(now, self.keep),
-        }
+        self.store.trim(now, self.keep)
     }
 
     /// Deletes all rows that exceed the limits, and compacts the files that this leaves mostly empty.
     pub fn enforce_limits(&mut self, now: Wall) -> Result<(), Error> {
-        while self.trim(now)? {
-            self.release_memory()?;
-        }
+        while self.trim(now)? {}
         while let Some(file) = self.store.values.sparsest() {
             self.store.compact(file)?;
         }
@@ -278,38 +250,29 @@ impl History {
         Ok(())
     }
 
-    fn release_memory(&mut self) -> Result<(), Error> {
-        self.legacy = self.legacy.take().map(|legacy| legacy.release_memory(&self.dir)).transpose()?;
-        Ok(())
-    }
-
     /// Takes one step of a conversion or of a rebuild of the index. Returns true if more steps remain.
     pub fn maintain(&mut self, now: Wall) -> Result<bool, Error> {
-        self.release_memory()?;
         self.store.index.continue_rebuild()?;
-        if let (Some(conversion), Some(legacy)) = (&mut self.conversion, &self.legacy) {
-            conversion.step(legacy, &mut self.store, self.keep.batch_bytes(), now)?;
-            if conversion.is_done() {
+        if let Some(conversion) = self.conversion.take() {
+            self.conversion = conversion.step(&mut self.store, self.keep.batch_bytes(), now)?;
+            if !self.is_converting() {
                 self.remove_legacy()?;
                 tracing::info!(rows = self.sums().rows, "converted the history");
             }
             self.enforce_limits(now)?;
         }
-        Ok(self.conversion.is_some() || self.store.index.is_rebuilding())
+        Ok(self.is_converting() || self.store.index.is_rebuilding())
     }
 
-    /// The disk space of the rows that are still in the layout of 0.5.0. None: there are none.
+    /// Whether rows in the layout of 0.5.0 remain to be copied by [`History::maintain`]. Queries and erasures do not see those
+    /// rows, so the caller must delay them. New rows can be recorded meanwhile.
+    pub fn is_converting(&self) -> bool {
+        self.conversion.is_some()
+    }
+
+    /// The disk space of the store in the layout of 0.5.0. None: there is none.
     pub fn legacy_bytes(&self) -> Option<u64> {
-        self.legacy.as_ref().map(|legacy| legacy.kv.disk_bytes())
-    }
-
-    /// Starts to convert a history in the layout of 0.5.0, which that release then no longer finds.
-    pub fn begin_conversion(&mut self) -> Result<(), Error> {
-        if let (Some(legacy), None) = (&self.legacy, &self.conversion) {
-            tracing::info!(rows = legacy.progress.sums.rows, "converting the history to the current layout");
-            self.conversion = Some(Conversion::begin(legacy, &mut self.store)?);
-        }
-        Ok(())
+        self.conversion.as_ref().map(Conversion::legacy_bytes)
     }
 
     /// Deletes the rows that have not been converted, and records a gap. That is the only way to free their disk space at once.
@@ -322,7 +285,7 @@ impl History {
     fn remove_legacy(&mut self) -> Result<(), Error> {
         self.commit()?;
         self.store.index.sync()?;
-        (self.legacy, self.conversion) = (None, None);
+        self.conversion = None;
         Ok(legacy::remove(&self.dir)?)
     }
 
@@ -339,7 +302,7 @@ impl History {
     /// The latest attempts in the range, oldest first. Adds their size to `bytes`.
     fn attempts(&self, leases: &Bounds, bytes: &mut usize) -> Result<Vec<Attempt>, Error> {
         let (mut found, mut failure) = (Vec::new(), None);
-        self.source().scan(leases, true, &mut |_, value| {
+        self.store.scan(leases, true, &mut |_, value| {
             *bytes += value.len();
             match Attempt::from_bytes(value) {
                 Ok(attempt) => found.push(attempt),
@@ -354,7 +317,7 @@ impl History {
     /// The latest gaps, oldest first.
     pub fn gaps(&self) -> Result<Vec<Gap>, Error> {
         let (mut gaps, mut failure) = (Vec::new(), None);
-        self.source().scan(&Bounds::gaps(), true, &mut |_, value| {
+        self.store.scan(&Bounds::gaps(), true, &mut |_, value| {
             match Gap::from_bytes(value) {
                 Ok(gap) => gaps.push(gap),
                 Err(error) => failure = Some(error),

@@ -179,15 +179,3 @@ test("a tab lists the jobs whose rollback has failed, and retries them", async (
     await tab.see("No failed-rollback packages");
   }
 });
-
-test("before machine version 10, a cancellation warns that it skips the undos", async () => {
-  await withUndos("old", ["waiting"], suspend);
-  await page.route("**/GetStatus", async (route) =>
-    route.fulfill({ json: { ...(await (await route.fetch()).json()), machineVersion: 9 } }),
-  );
-  await page.reload();
-  await tab.go("/queues/old");
-  await tab.button("Cancel all").click();
-  await tab.see("This skips 1 undo of 1 job", tab.dialog);
-  await tab.see("finish the cluster's upgrade", tab.dialog);
-});

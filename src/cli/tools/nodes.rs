@@ -47,7 +47,7 @@ pub async fn all(client: &Client, within: Duration) -> Vec<Answer> {
     answers
 }
 
-/// The statuses that whichever node responds can fetch. None if its release cannot do that.
+/// The statuses that whichever node responds can fetch.
 pub async fn relayed(client: &Client, within: Duration) -> Vec<NodeStatus> {
     let reports = client.with_timeout(within).list_nodes().await.unwrap_or_default();
     reports.into_iter().filter_map(|report| report.status).collect()

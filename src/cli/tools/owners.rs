@@ -99,7 +99,6 @@ pub async fn confirm_suspension(
 
 /// Reports what a change of permissions means for the objects that a principal has, or may have, created.
 pub async fn note_effects(client: &Client, principal: &str) {
-    // Older releases have no owners.
     let mut found = client.list_references(&ReferenceQuery::default()).await.unwrap_or_default();
     found.retain(|found| found.r#type() != ReferenceType::Batch && [principal, ""].contains(&&*found.owner));
     found.sort_by_key(|found| (!found.suspended, found.owner.is_empty()));

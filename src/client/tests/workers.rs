@@ -1,5 +1,6 @@
 //! Workers whose streams break, move to another node or end.
 
+use super::memory::Memory;
 use super::*;
 
 #[tokio::test]
@@ -85,7 +86,7 @@ async fn a_worker_continues_without_a_queue_deleted_during_a_disconnect() {
 
     let mut stream = fake.stream().await;
     let hello = stream.hello().await;
-    assert_eq!(hello.queues, ["jobs"]);
+    assert_eq!(Vec::from_iter(hello.subscriptions.iter().map(|each| &each.queue)), ["jobs"]);
     stream.welcome(&hello, &[verdict::Kind::Keep]).await;
     gate.add_permits(1);
     assert_eq!(stream.done().await, [1], "the handler kept running");
@@ -250,9 +251,9 @@ async fn a_revoked_handler_is_cancelled_and_a_panic_is_a_failure() {
     assert_eq!((summary.lost, summary.failed), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_fails_if_it_cannot_attach_in_time() {
-    let client = Client::new(CLOSED_ADDR).expect("the address is valid");
+    let client = Memory::default().client("closed:1");
     let worker = client.worker(["jobs"]).attach_timeout(Duration::from_millis(50));
     let error = worker.run(|_| async { Ok::<_, Failure>(()) }).await.expect_err("nothing listens");
     assert_eq!(error.code(), Code::Unavailable);
@@ -340,12 +341,13 @@ async fn only_a_worker_that_has_had_a_session_waits_out_a_temporary_refusal() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn at_the_drain_timeout_handlers_are_cancelled_and_their_packages_released() {
-    let mut fake = Fake::start().await;
+    let net = Memory::default();
+    let mut fake = net.node("node:1");
     let (started, mut running) = mpsc::channel(2);
     let (drain, cleaned_up) = (tokio_util::sync::CancellationToken::new(), Arc::new(AtomicUsize::new(0)));
-    let worker = fake.client().worker(["jobs"]).concurrency(2).drain_on(drain.clone().cancelled_owned());
+    let worker = net.client(&fake.addr).worker(["jobs"]).concurrency(2).drain_on(drain.clone().cancelled_owned());
     let worker = worker.drain_timeout(Duration::ZERO).cancel_grace(Duration::from_secs(1));
     let counter = cleaned_up.clone();
     let run = tokio::spawn(worker.run(move |delivery: worker::Delivery| {

@@ -46,14 +46,9 @@ impl Subscription {
         Self { queues: queues.collect(), ..Self::default() }
     }
 
-    /// A `Hello` with only the queues and kinds. It uses `subscriptions`, which older servers reject, only if it must.
+    /// A `Hello` with only the queues and kinds.
     pub fn hello(&self) -> Hello {
-        let subscriptions: Vec<_> = self.existing().cloned().collect();
-        let kinds = subscriptions.first().map(|first| first.kinds.clone()).unwrap_or_default();
-        if subscriptions.iter().any(|each| each.kinds != kinds) {
-            return Hello { subscriptions, ..Hello::default() };
-        }
-        Hello { queues: subscriptions.into_iter().map(|each| each.queue).collect(), kinds, ..Hello::default() }
+        Hello { subscriptions: self.existing().cloned().collect(), ..Hello::default() }
     }
 
     fn existing(&self) -> impl Iterator<Item = &QueueKinds> {

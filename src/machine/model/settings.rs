@@ -62,12 +62,12 @@ pub struct Settings {
     /// 0: for ever.
     pub keep_dead_ms: u64,
     pub history_details: bool,
-    /// Whether the queue was created with [`version::SAFE_DEFAULTS`]. It keeps those defaults, so that an upgrade does not change
+    /// Whether the queue was created with `version::SAFE_DEFAULTS`. It keeps those defaults, so that an upgrade does not change
     /// what its declaration means.
     pub has_safe_defaults: bool,
 }
 
-/// The defaults before [`version::SAFE_DEFAULTS`].
+/// The defaults before `version::SAFE_DEFAULTS`.
 impl Default for Settings {
     fn default() -> Self {
         Self {

@@ -7,9 +7,9 @@ use crate::model::command::{Batch, Op};
 use crate::model::reject::Broken;
 
 /// The highest version that this binary can apply.
-pub const CURRENT: u32 = 10;
+pub const CURRENT: u32 = 11;
 /// The lowest version at which a cluster serves clients. Logs of every version can be applied.
-pub const OLDEST_SERVED: u32 = 9;
+pub const OLDEST_SERVED: u32 = 10;
 /// The versions of data that is not served until the leader has raised them. A new cluster is at version 1.
 pub const OLD_DATA: Range<u32> = 2..OLDEST_SERVED;
 
@@ -126,7 +126,7 @@ pub(crate) const JOB_DETAILS: u32 = 9;
 
 /// From this version on, new queues have 20 attempts and no `keep_finished_count`, a batch can wait for its dead packages, and a
 /// node without a memory limit reports the memory of its host.
-pub const SAFE_DEFAULTS: u32 = 10;
+pub(crate) const SAFE_DEFAULTS: u32 = 10;
 /// From this version on, a dead letter can be sent back from any depth of dead-letter queues.
 pub(crate) const NESTED_LETTERS: u32 = 10;
 /// From this version on, a snooze stores its reason.
@@ -135,19 +135,18 @@ pub(crate) const SNOOZE_REASONS: u32 = 10;
 pub(crate) const SIGNAL_MEDIA_TYPES: u32 = 10;
 /// From this version on, a job that is no longer wanted has a mark, one table decides what happens to children, a cancellation rolls
 /// back unless it is forced, and a purge spares pending undos.
-pub const UNWANTED_JOBS: u32 = 10;
-/// From this version on, nodes convert their history to a layout that earlier releases cannot read, and the payload of a package
-/// that does not complete is passed on to the history again.
-pub const HISTORY_FILES: u32 = 10;
+pub(crate) const UNWANTED_JOBS: u32 = 10;
+/// From this version on, the payload of a package that does not complete is passed on to the history again.
+pub(crate) const HISTORY_FILES: u32 = 10;
 /// From this version on there is the command `Erase`.
-pub const ERASURE: u32 = 10;
+pub(crate) const ERASURE: u32 = 10;
 /// A session remembers that its worker is stuck.
 pub const STUCK_WORKERS: u32 = 10;
 /// From this version on, queues record their declarations, a schedule can be created paused, and an occurrence that no worker could
 /// run counts as skipped.
-pub const DECLARATIONS: u32 = 10;
+pub(crate) const DECLARATIONS: u32 = 10;
 /// From this version on, writing a schedule can be conditional, and a schedule remembers the queue of its latest package.
-pub const SCHEDULE_EDITS: u32 = 10;
+pub(crate) const SCHEDULE_EDITS: u32 = 10;
 
 /// Rejects a log entry that needs a version above `knows`, before any of it is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {

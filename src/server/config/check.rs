@@ -98,12 +98,6 @@ impl Config {
         }
     }
 
-    /// The address of a listener for clients that other hosts can reach.
-    pub(crate) fn exposed_listener(&self) -> Option<&str> {
-        let is_exposed = |addr: &&str| split_addr(addr).is_some_and(|(host, _)| !is_loopback(host));
-        [&*self.listen.client, &*self.listen.admin].into_iter().find(is_exposed)
-    }
-
     fn check_advertise(&self, check: &mut Check) {
         for kind in ListenerKind::ALL {
             let key = format!("advertise.{}", kind.as_str());

@@ -15,15 +15,13 @@ use super::{DIR, Handle, Refused, damaged};
 const POLL: Duration = Duration::from_millis(20);
 
 impl Handle {
-    /// Waits until the store has the current layout, and has all rows up to a revision that this node has applied.
+    /// Waits until the store has all rows up to a revision that this node has applied.
     pub(crate) async fn catch_up(&self, revision: Revision) -> Result<(), Refused> {
         let checkpoints = self.checkpoints.as_ref().ok_or(Refused::Disabled)?;
         loop {
             let (reply, covered) = oneshot::channel();
             checkpoints.send(reply).await.map_err(|_| Refused::Unavailable)?;
-            if covered.await.map_err(|_| Refused::Unavailable)? >= revision.0
-                && self.run(|history| Ok(history.legacy_bytes().is_none())).await?
-            {
+            if covered.await.map_err(|_| Refused::Unavailable)? >= revision.0 {
                 return Ok(());
             }
             sleep(POLL).await;

@@ -28,7 +28,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
 use wharf_base::types::{NodeId, limits};
-use wharf_machine::version;
 pub use wharf_storage::history::{Attempt, Cursor, Failure, Filter, Finished, Gap, Page, Query, Retention};
 use wharf_storage::history::{Error, History};
 
@@ -111,9 +110,9 @@ fn job_channel() -> (mpsc::Sender<Job>, mpsc::Receiver<Job>) {
     mpsc::channel(limits::HISTORY_JOBS)
 }
 
-/// Keeps the runner informed of what it needs to know of the node.
+/// Has the runner check the free disk space against the node's reserve.
 async fn check(raft: raft::Handle, jobs: mpsc::Sender<Job>) {
-    let job = || Job::Check { reserve: raft.disk_reserve(), is_finalized: raft.has_version(version::HISTORY_FILES) };
+    let job = || Job::Check { reserve: raft.disk_reserve() };
     while !raft.payloads().files().is_closed() && jobs.send(job()).await.is_ok() {
         tokio::time::sleep(CHECK_EVERY).await;
     }

@@ -24,6 +24,8 @@ use super::space::{MIN_FREE_BYTES, Space};
 use super::{Location, Stats};
 
 const RETRY_DELAY: Duration = Duration::from_millis(limits::HISTORY_RETRY_MS);
+/// So many queries wait for the end of a conversion. Further ones fail as unavailable.
+const MAX_DELAYED: usize = 64;
 
 /// The thread's name, by which the panic hook recognizes it.
 pub const THREAD: &str = "wharf-history";
@@ -44,12 +46,10 @@ pub enum Job {
     Flush {
         reply: Option<oneshot::Sender<u64>>,
     },
-    /// Adapts the store to the free disk space, and to the machine version.
+    /// Adapts the store to the free disk space.
     Check {
         /// The free space below which submits are refused.
         reserve: u64,
-        /// The node can no longer be rolled back to a release that needs the old layout.
-        is_finalized: bool,
     },
     Run(Work),
 }
@@ -76,11 +76,13 @@ pub struct Runner {
     retry_at: Instant,
     /// The last revision that the recorder has sent. Anything up to it that the store lacks is a gap.
     received: u64,
+    /// The queries that arrived during a conversion, when they would have missed old rows.
+    delayed: Vec<Work>,
 }
 
 impl Runner {
     pub fn new(location: Location, keep: Retention, env: Env, stats: Arc<Stats>) -> Self {
-        Self { location, keep, env, stats, history: None, retry_at: Instant::now(), received: 0 }
+        Self { location, keep, env, stats, history: None, retry_at: Instant::now(), received: 0, delayed: Vec::new() }
     }
 
     /// Processes jobs until all senders are dropped.
@@ -108,7 +110,12 @@ impl Runner {
     fn serve(&mut self, mut jobs: mpsc::Receiver<Job>) {
         loop {
             let now = self.env.clock.wall();
-            let job = match self.guarded("maintain", |history| history.maintain(now)) {
+            let has_more = self.guarded("maintain", |history| history.maintain(now));
+            if !self.delayed.is_empty() && !self.is_converting() {
+                std::mem::take(&mut self.delayed).into_iter().for_each(|work| self.work(Job::Run(work)));
+                continue;
+            }
+            let job = match has_more {
                 Some(true) => jobs.try_recv(),
                 _ => jobs.blocking_recv().ok_or(TryRecvError::Disconnected),
             };
@@ -118,6 +125,10 @@ impl Runner {
                 Err(TryRecvError::Disconnected) => return,
             }
         }
+    }
+
+    fn is_converting(&self) -> bool {
+        self.history.as_ref().is_some_and(History::is_converting)
     }
 
     fn work(&mut self, job: Job) {
@@ -144,10 +155,10 @@ impl Runner {
                     let _ = reply.send(self.history.as_ref().map_or(0, History::covered));
                 }
             }
-            Job::Check { reserve, is_finalized } => {
-                self.check_space(reserve);
-                if is_finalized {
-                    self.guarded("convert", History::begin_conversion);
+            Job::Check { reserve } => self.check_space(reserve),
+            Job::Run(work) if self.is_converting() => {
+                if self.delayed.len() < MAX_DELAYED {
+                    self.delayed.push(work);
                 }
             }
             Job::Run(work) => drop(self.guarded("read", |history| history.commit().and_then(|()| work(history)))),

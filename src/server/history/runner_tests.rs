@@ -191,3 +191,29 @@ fn a_failed_allocation_or_an_open_on_a_full_disk_is_not_corruption() {
     reopen(&mut runner);
     assert_eq!((page(&mut runner).entries.len(), fixture.aside().len()), (1, 0));
 }
+
+#[test]
+fn a_query_waits_for_the_conversion_of_an_old_history_while_new_rows_are_recorded() {
+    let fixture = Fixture::new();
+    let recording = zstd::Decoder::new(&include_bytes!("../../../tests/compat/04f35d54/data.tar.zst")[..]).unwrap();
+    tar::Archive::new(recording).unpack(fixture.dir.path()).unwrap();
+    let mut runner = fixture.runner();
+    let next = begin(&mut runner);
+    let count = |history: &History, queue: &str| {
+        history.list(&Query { queue: queue.into(), page_size: 100, ..Query::default() }).map(|page| page.entries.len())
+    };
+    let (reply, found) = oneshot::channel();
+    runner.work(Job::run(move |history| Ok([count(history, "tail-audited")?, count(history, "q")?]), reply));
+    runner.work(Job::Write { rows: vec![row(next)], covered: next });
+    assert!(runner.is_converting() && found.is_empty());
+
+    let (jobs, receiver) = mpsc::channel(1);
+    let found = std::thread::scope(|scope| {
+        scope.spawn(|| runner.serve(receiver));
+        let found = found.blocking_recv();
+        drop(jobs);
+        found
+    });
+    assert_eq!(found, Ok([3, 1]));
+    assert_eq!(page(&mut runner).gaps, []);
+}

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
-use wharf_machine::version;
 
 use crate::raft::Handle;
 
@@ -18,8 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn watch(raft: &Handle, mut reported: u64) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let counts_host = raft.has_version(version::SAFE_DEFAULTS);
-        let Ok(Ok(limit)) = tokio::task::spawn_blocking(move || limit(counts_host)).await else { continue };
+        let Ok(Ok(limit)) = tokio::task::spawn_blocking(limit).await else { continue };
         if limit.unwrap_or(0) != reported {
             reported = limit.unwrap_or(0);
             tracing::info!(bytes = reported, "this node's memory limit has changed");
@@ -28,10 +26,10 @@ pub(super) async fn watch(raft: &Handle, mut reported: u64) {
     }
 }
 
-/// The smallest of the cgroup limits, the resource limits and, if it counts, the host's memory, in bytes.
-pub(super) fn limit(counts_host: bool) -> io::Result<Option<u64>> {
+/// The smallest of the cgroup limits, the resource limits and the host's memory, in bytes.
+pub(super) fn limit() -> io::Result<Option<u64>> {
     let cgroup = cgroup_limit(Path::new("/sys/fs/cgroup"), &read(Path::new("/proc/self/cgroup"))?)?;
-    let host = if counts_host { physical_memory(&read(Path::new("/proc/meminfo"))?) } else { None };
+    let host = physical_memory(&read(Path::new("/proc/meminfo"))?);
     Ok([cgroup, host, getrlimit(Resource::Data).current, getrlimit(Resource::As).current].into_iter().flatten().min())
 }
 

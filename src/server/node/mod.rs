@@ -320,8 +320,9 @@ impl Node {
             tuning: tuning(config, stretch_len, blocking),
         };
         let detected_limit = detects_memory_limit(config, blocking).then_some(options.tuning.memory_limit_bytes);
-        let choices = upgrade::Choices::of(config, tokens, tls.as_ref().is_some_and(|tls| tls.has_external_ca()));
-        let check = Box::new(move |recovered: &machine::Machine| choices.check(recovered));
+        let upgrades_old_data = config.upgrade.old_data;
+        let check =
+            Box::new(move |recovered: &machine::Machine| upgrade::check(recovered.version(), upgrades_old_data));
         let formation = raft::Formation { seed, joins: config.cluster.join, is_standalone, check };
         let started = raft::start_with(options, formation).await?;
 
@@ -509,7 +510,7 @@ fn detects_memory_limit(config: &Config, blocking: Blocking) -> bool {
 }
 
 fn tuning(config: &Config, stretch_len: u64, blocking: Blocking) -> Tuning {
-    let detected = || memory::limit(false).ok()?.filter(|_| detects_memory_limit(config, blocking));
+    let detected = || memory::limit().ok()?.filter(|_| detects_memory_limit(config, blocking));
     let memory_limit = config.limits.memory.map(|size| size.as_u64()).or_else(detected);
     if let Some(bytes) = memory_limit {
         tracing::info!(bytes, "this node has a memory limit, which caps the cluster's memory budget");

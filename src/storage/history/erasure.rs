@@ -2,6 +2,7 @@
 //! them. Each step is short, so that the caller can record between them.
 
 use super::entry::Entry;
+use super::kv::Source;
 use super::rows::{Bounds, Key};
 use super::{Error, History, Row};
 
@@ -43,7 +44,7 @@ impl History {
     pub fn scan_rows(&self, pass: &mut Pass, visit: &mut dyn FnMut(&Row)) -> Result<bool, Error> {
         let Some(from) = pass.0.take() else { return Ok(false) };
         let (mut rows, mut bytes, mut result) = (0, 0, Ok(()));
-        pass.0 = self.source().scan_kinds(KINDS, from, &mut |key, value| {
+        pass.0 = self.store.scan_kinds(KINDS, from, &mut |key, value| {
             result = Row::parse(key, value).map(|row| visit(&row));
             (rows, bytes) = (rows + 1, bytes + value.len());
             result.is_ok() && rows < STEP_ROWS && bytes < STEP_BYTES
@@ -52,7 +53,7 @@ impl History {
     }
 
     /// Removes the next rows that `is_erased` selects by queue and owner, and those whose values are lost, as a scan does not show
-    /// them. Returns true if there may be more. The history must have been converted.
+    /// them. Returns true if there may be more.
     pub fn remove_rows(
         &mut self,
         pass: &mut Pass,

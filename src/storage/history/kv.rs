@@ -120,7 +120,7 @@ impl Sled {
         Ok(Self { db, dir: dir.to_owned(), large_bytes: Cell::new(0), is_flushed: true })
     }
 
-    /// The bytes of large values that have been read or written. sled counts their pages as a few bytes of cache, and so keeps
+    /// The bytes of large values that have been read. sled counts their pages as a few bytes of cache, and so keeps
     /// them in memory until it is closed.
     pub fn large_bytes(&self) -> u64 {
         self.large_bytes.get()
@@ -168,7 +168,7 @@ impl Kv for Sled {
     fn apply(&mut self, writes: Writes) -> Result<(), Error> {
         let mut batch = sled::Batch::default();
         for (key, value) in writes {
-            match value.inspect(|value| self.note(value)) {
+            match value {
                 Some(value) => batch.insert(key, value),
                 None => batch.remove(key),
             }

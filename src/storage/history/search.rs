@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use wharf_base::types::{Wall, limits};
 
 use super::details::{Log, Omission, StoredPayload};
+use super::kv::Source;
 use super::rows::{Bounds, Key};
 use super::{Attempt, Cursor, Error, Finished, History, Page, Pattern, Query};
 
@@ -77,7 +78,7 @@ impl History {
             if contains == Some(false) {
                 continue;
             }
-            let Some(value) = self.source().get(key)? else { continue };
+            let Some(value) = self.store.get(key)? else { continue };
             let finished = Finished::from_bytes(&value)?;
             read += value.len();
             if finished.revision != cursor.revision || !filter.matches(&finished) {
@@ -93,7 +94,7 @@ impl History {
         }
         if let Some(since) = query.since {
             let earlier = Bounds::by_time(&query.queue, Wall(0), Cursor { finish: since, revision: 0 });
-            self.source().scan(&earlier, false, &mut |_, _| {
+            self.store.scan(&earlier, false, &mut |_, _| {
                 found.oldest = Some(since);
                 false
             })?;
@@ -107,7 +108,7 @@ impl History {
         let before = query.after.unwrap_or(Cursor { finish: query.until.unwrap_or(Wall(u64::MAX)), revision: 0 });
         let mut keys = Vec::new();
         if query.id.is_empty() {
-            self.source().scan(&Bounds::by_time(&query.queue, since, before), true, &mut |index, key| {
+            self.store.scan(&Bounds::by_time(&query.queue, since, before), true, &mut |index, key| {
                 keys.push(Key::cursor_of(index).map(|cursor| (cursor, key.to_vec())));
                 keys.len() <= count
             })?;
@@ -117,7 +118,7 @@ impl History {
         // The rows of one id are in the order of creation. Their finish times can differ from that if the clock was set back.
         let (mut keys, mut failure) = (Vec::new(), None);
         let created = query.after.map_or(u64::MAX, |after| after.revision);
-        self.source().scan(&Bounds::package(&query.queue, &query.id, created), true, &mut |key, value| {
+        self.store.scan(&Bounds::package(&query.queue, &query.id, created), true, &mut |key, value| {
             match Finished::from_bytes(value).map(|finished| finished.place()) {
                 Ok(cursor) if cursor.finish >= since && cursor < before => keys.push((cursor, key.to_vec())),
                 Ok(_) => {}
@@ -151,7 +152,7 @@ impl History {
         let (mut queues, mut rest) = (Vec::new(), Bounds::prefix(b"t".to_vec()));
         loop {
             let mut next = None;
-            self.source().scan(&rest, false, &mut |key, _| {
+            self.store.scan(&rest, false, &mut |key, _| {
                 next = Some(Key::queue(key).to_vec());
                 false
             })?;
@@ -163,7 +164,7 @@ impl History {
 
     /// Whether a package has a record of finishing after the lease with this fence.
     pub fn has_finished(&self, queue: &str, id: &str, created: u64, fence: u64) -> Result<bool, Error> {
-        Ok(self.source().get(&Key::finished(queue, id, created, fence))?.is_some())
+        Ok(self.store.get(&Key::finished(queue, id, created, fence))?.is_some())
     }
 
     pub fn has_payload(&self, queue: &str, created: u64) -> Result<bool, Error> {
@@ -185,7 +186,7 @@ impl History {
         mut read: impl FnMut(StoredPayload<'_>) -> T,
     ) -> Result<Option<T>, Error> {
         let mut result = None;
-        self.source().scan(&Bounds::payloads(queue, created, revision), false, &mut |_, value| {
+        self.store.scan(&Bounds::payloads(queue, created, revision), false, &mut |_, value| {
             result = Some(StoredPayload::parse(value).map(&mut read));
             false
         })?;
@@ -194,7 +195,7 @@ impl History {
 
     pub fn log(&self, attempt: &Attempt) -> Result<Result<Log, Omission>, Error> {
         let Attempt { queue, fence, log_omission, .. } = attempt;
-        match self.source().get(&Key::log(queue.as_bytes(), fence.to_be_bytes()))? {
+        match self.store.get(&Key::log(queue.as_bytes(), fence.to_be_bytes()))? {
             Some(value) => Log::from_bytes(queue, *fence, &value).map(Ok),
             None => Ok(Err(log_omission.unwrap_or(Omission::NotRecorded))),
         }

@@ -49,7 +49,7 @@ impl Ranking {
     }
 }
 
-pub fn namespace(queue: &[u8]) -> &[u8] {
+fn namespace(queue: &[u8]) -> &[u8] {
     &queue[..queue.iter().position(|byte| *byte == b'/').unwrap_or(0)]
 }
 

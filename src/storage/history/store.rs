@@ -116,7 +116,7 @@ impl Store {
         bytes as u64
     }
 
-    fn entry(&self, key: &[u8]) -> Result<Option<Entry>, Error> {
+    pub fn entry(&self, key: &[u8]) -> Result<Option<Entry>, Error> {
         match self.pending.get(key) {
             Some(pending) => pending.as_deref().map(Entry::parse).transpose(),
             None => self.index.kv().get(key)?.as_deref().map(Entry::parse).transpose(),

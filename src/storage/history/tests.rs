@@ -7,16 +7,11 @@ use super::*;
 
 const KEEP: Retention = Retention { age_ms: 1_000_000, bytes: u64::MAX };
 
-/// One store in memory, one on disk, and one in the layout of 0.5.0.
+/// One store in memory, and one on disk.
 fn layouts(keep: Retention) -> Vec<(History, Option<tempfile::TempDir>)> {
-    let [dir, old_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (on_disk, old) = (History::open(&dir.path().join("history"), keep).unwrap(), legacy(old_dir.path(), keep));
-    vec![(History::in_memory(keep), None), (on_disk, Some(dir)), (old, Some(old_dir))]
-}
-
-fn legacy(dir: &Path, keep: Retention) -> History {
-    drop(Legacy::open(dir).unwrap());
-    History::open(dir, keep).unwrap()
+    let dir = tempfile::tempdir().unwrap();
+    let on_disk = History::open(&dir.path().join("history"), keep).unwrap();
+    vec![(History::in_memory(keep), None), (on_disk, Some(dir))]
 }
 
 fn finished(queue: &str, id: &str, revision: u64) -> Row {
@@ -379,18 +374,13 @@ fn payloads_and_logs_expire_with_their_rows() {
 }
 
 #[test]
-fn namespaces_and_their_queues_share_the_history_by_bytes_also_in_an_old_store_without_shares() {
+fn namespaces_and_their_queues_share_the_history_by_bytes() {
     let keep = Retention { bytes: 200_000, ..KEEP };
-    for ((mut history, _dir), large) in layouts(keep).into_iter().zip(["large/q", "many/large", "many/large"]) {
+    for ((mut history, _dir), large) in layouts(keep).into_iter().zip(["large/q", "many/large"]) {
         for revision in (1..150).step_by(3) {
             history.write(&detailed("many/q", revision, Ok("small")), revision + 2).unwrap();
         }
         assert_eq!(stored_shares(&history), history.sums().bytes);
-        if let Some(mut legacy) = history.legacy.take() {
-            legacy.kv.apply([(b"mshare/many/q".to_vec(), None)].into()).unwrap();
-            drop(legacy);
-            history.legacy = Some(Legacy::open(&history.dir).unwrap());
-        }
         for revision in (200..260).step_by(3) {
             history.write(&detailed(large, revision, Ok(&"x".repeat(50_000))), revision + 2).unwrap();
             while history.trim(Wall(0)).unwrap() {}
@@ -403,8 +393,7 @@ fn namespaces_and_their_queues_share_the_history_by_bytes_also_in_an_old_store_w
 }
 
 fn stored_shares(history: &History) -> u64 {
-    let kv = history.legacy.as_ref().map_or(history.store.index.kv(), |legacy| &legacy.kv);
-    kv::counters(kv, shares::COUNTER).unwrap().iter().map(|(_, bytes)| bytes).sum()
+    kv::counters(history.store.index.kv(), shares::COUNTER).unwrap().iter().map(|(_, bytes)| bytes).sum()
 }
 
 /// Like [`detailed`], for a job that died.

@@ -111,7 +111,7 @@ struct NodeFlags {
     /// Never form a cluster: with an empty data directory, wait for `wharf cluster add-node` or `replace`.
     #[arg(long)]
     join: bool,
-    /// Start on data that was not finalized on release 0.5.0 or later. The earlier release cannot open it afterwards.
+    /// Start on data that was not finalized on release 0.6.0 or later. The earlier release cannot open it afterwards.
     #[arg(long)]
     upgrade_old_data: bool,
     /// Use TLS, with ca.crt, tls.crt and tls.key from this directory. See `wharf tls init`.

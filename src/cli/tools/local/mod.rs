@@ -344,7 +344,6 @@ impl Cluster {
         argv.extend(["serve".into(), "--config".into(), node.file().into()]);
         argv.extend(flags);
         let mut command = Command::new(&argv[0]);
-        // A variable instead of the flag, which the binary of an earlier release would reject.
         command.args(&argv[1..]).env("WHARF_STANDALONE", "true").envs(host.env);
         node.process = Some(Process::of_this_kind(command, &node.log_file())?);
         Ok(())

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
 use wharf_client::{Client, Error, Package, PackageRef};
-use wharf_machine::version;
 
 use super::letters::{
     current_copies, is_retried_in_bulk, note_dead_letters, note_moved, note_stranded, note_stranded_by_cancel,
@@ -65,7 +64,7 @@ pub async fn change(
     if matches!(plan.action, Action::Cancel(_) | Action::CancelGracefully(..)) {
         note_dead_with_undos(client, filter, &plan.action).await;
     }
-    warn_of_undos(client, plan.parts.iter().map(|(_, counted)| counted.undos).sum(), &plan.action).await;
+    warn_of_undos(plan.parts.iter().map(|(_, counted)| counted.undos).sum(), &plan.action);
     if !consent.dry_run && outcome.count > 0 {
         consent.ask(&format!("{verb} {} {place}{effects}", consent::packages(outcome.count)))?;
         outcome = plan.apply().await.map_err(|error| match error.is_unknown() {
@@ -98,24 +97,22 @@ pub async fn note_retrying(client: &Client, filter: &PackageFilter) {
 
 /// Warns if an action would skip undos.
 pub async fn note_skipped_undos(client: &Client, filter: &PackageFilter, action: &Action) {
-    if let Ok(counted) = client.preview_change(&filter.clone().into(), action).await {
-        warn_of_undos(client, counted.undos, action).await;
+    if skips_undos(action)
+        && let Ok(counted) = client.preview_change(&filter.clone().into(), action).await
+    {
+        warn_of_undos(counted.undos, action);
     }
 }
 
-async fn warn_of_undos(client: &Client, undos: u64, action: &Action) {
-    if undos == 0 || !(is_purge(action) || matches!(action, Action::Cancel(_) | Action::CancelByForce(_))) {
-        return;
+fn skips_undos(action: &Action) -> bool {
+    matches!(action, Action::CancelByForce(_) | Action::PurgeByForce)
+}
+
+fn warn_of_undos(undos: u64, action: &Action) {
+    if undos > 0 && skips_undos(action) {
+        let count = if undos == 1 { "1 undo".to_owned() } else { format!("{undos} undos") };
+        output::warning(&format!("this skips {count}; `wharf cancel` without --force runs them"));
     }
-    let remedy = match client.status().await {
-        Ok(status) if status.machine_version < version::UNWANTED_JOBS => {
-            "until the upgrade is finalized, only `wharf cancel --graceful` runs them"
-        }
-        _ if matches!(action, Action::Cancel(_) | Action::Purge) => return,
-        _ => "`wharf cancel` without --force runs them",
-    };
-    let count = if undos == 1 { "1 undo".to_owned() } else { format!("{undos} undos") };
-    output::warning(&format!("this skips {count}; {remedy}"));
 }
 
 /// Reports the dead jobs that a cancellation leaves out because the filter does not name them.

@@ -1,7 +1,7 @@
 //! Counts and changes the packages that match a filter, for `list`, `count`, `retry`, `cancel`, `purge` and `failures`.
 //!
-//! Invariants: an action affects only the packages that it counted for the confirmation. A command uses an older RPC only
-//! if that can express its whole filter, so it works with older servers and never acts on more.
+//! Invariants: an action affects only the packages that it counted for the confirmation. A command uses a sweep only if
+//! that can express its whole filter, so it never acts on more.
 
 mod action;
 mod letters;

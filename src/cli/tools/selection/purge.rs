@@ -4,7 +4,7 @@ use clap::Args;
 use wharf_client::selection::{Action, PackageFilter};
 use wharf_client::{Client, State};
 
-use super::{await_sweep, change, is_narrowed, note_dead_letters, note_skipped_undos, note_stranded, of_queue};
+use super::{await_sweep, change, is_narrowed, note_dead_letters, note_stranded, of_queue};
 use crate::exit::{Exit, usage};
 use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
@@ -65,7 +65,6 @@ async fn sweep(client: &Client, filter: &PackageFilter) -> anyhow::Result<Exit> 
     let mut count = client.purge_packages(queue, &states, true).await?;
     if count > 0 {
         note_stranded(client, filter).await;
-        note_skipped_undos(client, filter, &Action::Purge).await;
         count =
             await_sweep("purge", queue, args::for_sweep(client, count).purge_packages(queue, &states, false)).await?;
     }

@@ -4,7 +4,7 @@ import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { describeFilter } from "../core/filter.js";
 import { count, plural } from "../core/format.js";
-import { can, showChange, status } from "../core/session.js";
+import { can, showChange } from "../core/session.js";
 import { field, openDialog } from "../ui/dialog.js";
 import { toast } from "../ui/toast.js";
 import { facts, notice, packageLink, withCode } from "../ui/widgets.js";
@@ -24,9 +24,6 @@ import { facts, notice, packageLink, withCode } from "../ui/widgets.js";
 
 export const SCAN_TIMEOUT_SECONDS = 120;
 const SKIPPED_SHOWN = 10;
-
-/** The first machine version in which a cancellation runs undos, and a purge spares them. */
-const SAFE_CANCEL_VERSION = 10;
 
 export const CASCADE =
   "Packages that depend on an unfinished package, and the children that it waits for, are cancelled with it.";
@@ -150,20 +147,15 @@ export const byForce = (action, selection, onDone) => ({
   open: () => confirmAction(action, selection, onDone, true),
 });
 
-/** @type {(counted: Undos) => string} A leader of an earlier release counts only the jobs. */
-const undosOf = ({ withUndos, undos }) =>
-  `${undos > 0 ? plural(undos, "undo") : "the undos"} of ${plural(withUndos, "job")}`;
+/** @type {(counted: Undos) => string} */
+const undosOf = ({ withUndos, undos }) => `${plural(undos, "undo")} of ${plural(withUndos, "job")}`;
 
 /** @type {(action: Action, counted: Undos, force: boolean) => Child} Says whether the action runs or skips undos. */
 export function undosNotice(action, counted, force) {
   if (counted.withUndos === 0) return undefined;
-  const isUpgraded = (status.data?.machineVersion ?? SAFE_CANCEL_VERSION) >= SAFE_CANCEL_VERSION;
-  if (action === "CANCEL_GRACEFULLY" || (action === "CANCEL" && isUpgraded && !force))
+  if (action === "CANCEL_GRACEFULLY" || (action === "CANCEL" && !force))
     return notice("neutral", `This runs ${undosOf(counted)}`, "A job ends once it and its children are rolled back.");
-  const advice = isUpgraded
-    ? "Their effects remain, and so do those of their children."
-    : "To run them, finish the cluster's upgrade first.";
-  return notice("warn", `This skips ${undosOf(counted)}`, advice);
+  return notice("warn", `This skips ${undosOf(counted)}`, "Their effects remain, and so do those of their children.");
 }
 
 /** @type {(spared: Undos) => Child} */

@@ -14,7 +14,7 @@ use wharf_base::proto::internal::{RestoreDetails, StoredRun};
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
 use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
-use wharf_machine::{Machine, Reply, Restorable, version};
+use wharf_machine::{Machine, Reply, Restorable};
 use wharf_storage::payloads::{PayloadFiles, Reader};
 
 use super::package::submit::reindex;
@@ -172,9 +172,6 @@ impl Rpc for v1::RestorePackagesRequest {
         });
         let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
-        if details.iter().flat_map(|details| &details.run).any(|run| run.mark != 0) {
-            core.require_version(version::UNWANTED_JOBS)?;
-        }
         core.check_forward_listeners(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
         let op = Op::Restore(Restore { packages, details });

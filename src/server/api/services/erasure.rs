@@ -7,7 +7,6 @@ use wharf_base::proto::internal::erasing_server::Erasing;
 use wharf_base::proto::internal::{EraseFilesRequest, EraseFilesResponse};
 use wharf_base::proto::v1::{self, erase_response::Stage};
 use wharf_base::types::limits;
-use wharf_machine::version;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
@@ -44,7 +43,6 @@ fn validated(request: &v1::EraseRequest) -> Result<erasure::Request, Refusal> {
 impl Rpc for v1::EraseRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let request = validated(self)?;
-        core.require_version(version::ERASURE)?;
         let erasure_id = match self.erasure_id.as_str() {
             "" => format!("{:016x}", core.env.random.next()),
             id => id.to_owned(),

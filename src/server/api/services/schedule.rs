@@ -10,7 +10,7 @@ use wharf_base::types::limits;
 use wharf_machine::access::Referrer;
 use wharf_machine::command::{ChangeSchedule, Command, OnBehalf, Op, Schedule};
 use wharf_machine::view::ScheduleView;
-use wharf_machine::{Machine, Reject, Reply, version};
+use wharf_machine::{Machine, Reply};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
@@ -207,24 +207,10 @@ impl Rpc for v1::CreateScheduleRequest {
             .check_templates(schedule.package.as_slice(), &[], |_| "schedule.package.payload".to_owned())
             .await?;
         let (name, warnings) = (schedule.name.clone(), super::warnings::of_schedule(&schedule));
-        if self.paused {
-            core.require_version(version::DECLARATIONS)?;
-        }
-        let mut if_revision = self.if_revision;
-        // Until then a command cannot carry the condition, so it holds only up to the proposal.
-        if !core.raft.has_version(version::SCHEDULE_EDITS)
-            && let Some(expected) = if_revision.take()
-        {
-            let actual = core.raft.view(|machine| machine.schedule(&name))?.revision;
-            let expected = wharf_base::types::Revision(expected);
-            if actual != expected {
-                return Err(Reject::RevisionMismatch { expected, actual }.into());
-            }
-        }
         let existing = core.raft.view(|machine| machine.schedule(&name)).ok().filter(|_| self.keep_owner);
         let owner = existing.map(|existing| owner_to_keep(core, call, &existing, &schedule)).transpose()?;
         let create = Change::Create(Create { schedule: Some(schedule), replace: self.replace, paused: self.paused });
-        let op = Op::ChangeSchedule(ChangeSchedule { name, if_revision, change: Some(create) });
+        let op = Op::ChangeSchedule(ChangeSchedule { name, if_revision: self.if_revision, change: Some(create) });
         let (reply, revision) = match owner {
             None => core.propose(Lane::Settle, op, call).await?,
             Some(None) => core.propose_unchanged(Lane::Settle, op, call).await?,

@@ -47,14 +47,13 @@ pub struct PeerHealth {
     pub stalled: Duration,
     /// The longest of its recent flushes, if several were slow.
     pub slow_flush: Duration,
-    /// None: its release does not report that.
-    pub is_caught_up: Option<bool>,
+    pub is_caught_up: bool,
     /// 0: none.
     pub memory_limit: u64,
     pub holds_version: bool,
     /// The index and hash of its latest state check.
     pub checked: (u64, u64),
-    /// The process that answered. 0: its release does not report that.
+    /// The process that answered.
     pub process: u64,
     /// Not 0 while it is stale.
     pub stale_token: u64,
@@ -209,7 +208,7 @@ impl Peers {
             disputed: Notify::new(),
             lacks_quorum: AtomicBool::new(false),
             env,
-            health: Mutex::new(pb::Health { machine_version, is_caught_up: Some(false), ..pb::Health::default() }),
+            health: Mutex::new(pb::Health { machine_version, ..pb::Health::default() }),
             home,
             machine_version,
             cluster_id: Mutex::new(cluster_id),

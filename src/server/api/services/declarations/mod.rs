@@ -3,7 +3,7 @@
 //! A worker sends its release's declarations in its Hello. Each declaration has a digest, which the leader adds to the labels of the
 //! worker's session. One rule then covers deploys and rollbacks, without knowing which release is newer: nothing is changed or
 //! deleted while a session has its digest. Sessions are replicated and outlive their streams, so the rule holds across a leader
-//! change. Workers of release 0.5.0 apply the same rule to the same labels by themselves.
+//! change.
 //!
 //! `schedules` and `queues` decide what to change, as pure functions. `reconciler` runs them for each worker stream, and makes the
 //! changes with the worker's permissions.

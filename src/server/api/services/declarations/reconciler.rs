@@ -10,9 +10,9 @@ use tokio::time::{Duration, Instant, sleep};
 use wharf_base::proto::v1::notice::Level;
 use wharf_base::proto::v1::{self, Notice};
 use wharf_base::types::permission::{Action, Needed};
+use wharf_machine::Reject;
 use wharf_machine::command::{DeclareQueue, Op, QueueDeclaration, QueueSettings};
 use wharf_machine::view::SessionStatus;
-use wharf_machine::{Reject, version};
 
 use super::application::{Application, Settings, Task, invalid_queue, invalid_task};
 use super::schedules::{self, Change, Stored};
@@ -235,9 +235,7 @@ impl Reconciler {
             self.core.execute(&call, request).await?;
             events.push(notice(Level::Info, format!("updated queue {name}: set {}", change.assignments(&plan.apply))));
         }
-        if let Some(settings) =
-            plan.record.clone().filter(|_| self.core.raft.view(|machine| machine.version()) >= version::DECLARATIONS)
-        {
+        if let Some(settings) = plan.record.clone() {
             let declaration = Some(QueueDeclaration { application: self.app.name().to_owned(), settings });
             let op = DeclareQueue { queue: (*name).to_owned(), declaration, former: change.former.clone() };
             self.core.propose(Lane::Settle, Op::DeclareQueue(op), &call).await?;

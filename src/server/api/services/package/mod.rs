@@ -15,7 +15,7 @@ use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, limits};
 use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
 use wharf_machine::view::PackageView;
-use wharf_machine::{Machine, Reject, Reply, version};
+use wharf_machine::{Machine, Reject, Reply};
 
 use super::job;
 use crate::api::admission::validate::{At, Problems};
@@ -402,8 +402,8 @@ impl Rpc for v1::CancelPackageRequest {
         let queue = key(&self.queue, &self.id)?;
         // A revision belongs to one record, and an abandoned call may cancel only what it has submitted.
         let names_record = self.if_revision.is_some() || call.caller.abandoned;
-        let takes_dead = !call.caller.abandoned && core.raft.has_version(version::UNWANTED_JOBS);
-        let dead = if takes_dead { job::dead_to_roll_back(core, call, queue.as_str(), &self.id)? } else { None };
+        let dead =
+            if call.caller.abandoned { None } else { job::dead_to_roll_back(core, call, queue.as_str(), &self.id)? };
         let dead =
             dead.filter(|(now_in, now_as)| !names_record || (now_in.as_str(), now_as) == (queue.as_str(), &self.id));
         let takes_dead = dead.is_some();

@@ -45,6 +45,9 @@ pub fn checked(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSession
             problems.bad(at, "subscriptions", "cannot be combined with `queues` or `kinds`");
         }
         (queues, queue_kinds) = per_queue(hello.subscriptions, problems);
+        if queue_kinds.windows(2).all(|pair| pair[0] == pair[1]) {
+            kinds = std::mem::take(&mut queue_kinds).pop().unwrap_or_default().names;
+        }
     }
     let held = hello.held.into_iter().enumerate();
     let held = held.map(|(index, held)| settle::held(held, At::Item("hello.held", index), problems)).collect();
@@ -76,11 +79,13 @@ fn per_queue(subscriptions: Vec<v1::QueueKinds>, problems: &mut Problems) -> (Ve
         true,
     );
     let mut by_queue = BTreeMap::new();
-    for (index, v1::QueueKinds { queue, kinds }) in
+    for (index, v1::QueueKinds { queue, mut kinds }) in
         subscriptions.into_iter().enumerate().take(limits::MAX_LANES_PER_CLASS)
     {
         let at = At::Item(FIELD, index);
         kinds.iter().for_each(|kind| problems.word(at, "kinds", kind));
+        kinds.sort_unstable();
+        kinds.dedup();
         if by_queue.insert(problems.queue(at, "queue", &queue), Names { names: kinds }).is_some() {
             problems.bad(at, "queue", "is listed twice");
         }

@@ -141,7 +141,7 @@ impl CatchUp {
             _ if flushed.min(applied).map(|id| id.index) < goal => Some("catching up with the leader"),
             _ => None,
         };
-        self.peers.report(|health| health.is_caught_up = Some(problem.is_none()));
+        self.peers.report(|health| health.is_caught_up = problem.is_none());
         problem
     }
 }

@@ -371,7 +371,7 @@ impl Reconfig {
             let behind = match own {
                 true => self.catch_up.check().is_none().then_some(0),
                 false => lag
-                    .filter(|_| recent.is_some_and(|heard| heard.is_caught_up == Some(true)))
+                    .filter(|_| recent.is_some_and(|heard| heard.is_caught_up))
                     .map(|lag| lag.min(limits::CAUGHT_UP_ENTRIES)),
             };
             let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);

@@ -198,6 +198,7 @@ impl Handle {
     }
 
     /// Whether a machine version is in force, without locking the state.
+    #[cfg(test)]
     pub(crate) fn has_version(&self, version: u32) -> bool {
         self.inner.state.version.load(Ordering::Relaxed) >= version
     }

@@ -47,7 +47,7 @@ pub fn why_suspended(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>
         )),
         (0, NO_ROLLBACK_WORKER) => Some((
             "its rollback needs a worker whose SDK supports `undo`, and none has a free slot".to_owned(),
-            "start a worker of release 0.4.0 or later".to_owned(),
+            "start a worker that runs the job's durable steps".to_owned(),
         )),
         (0, refusal) => Some((
             format!("its next step was refused with {refusal}; it tries again at {until}"),
