@@ -4,7 +4,7 @@
 Usage: semver.py COMMIT...
 
 A few kinds of breaks are allowed in the items that CHANGELOG.md lists under "Breaking changes in Rust", above the
-heading that names the release's COMMIT. The aliases in that release's compat.rs files are not part of its API.
+heading that names the release's COMMIT.
 """
 
 import json
@@ -15,7 +15,6 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 from support import REPOSITORY, run
 
@@ -38,16 +37,6 @@ LISTABLE = {
 FOUND_BREAKS = 100  # The tool's exit status.
 
 
-def remove_aliases(index: dict[str, Any]) -> None:
-    """Removes the items of compat.rs files from their modules. No document shows them."""
-    aliases = {item["id"] for item in index.values() if item["span"] and item["span"]["filename"].endswith("compat.rs")}
-    for item in index.values():
-        if module := item["inner"].get("module"):
-            module["items"] = [each for each in module["items"] if each not in aliases]
-        elif "use" in item["inner"] and item["inner"]["use"]["id"] in aliases:
-            item["visibility"] = "crate"
-
-
 def document(source: Path, output: Path) -> None:
     """Writes each crate's supported API as rustdoc JSON.
 
@@ -68,7 +57,6 @@ def document(source: Path, output: Path) -> None:
         file = TARGET / "doc" / f"{crate.replace('-', '_')}.json"
         api = json.loads(file.read_bytes())
         file.unlink()  # Both versions are written to this path.
-        remove_aliases(api["index"])
         if modules:
             root = api["index"][str(api["root"])]["inner"]["module"]
             items = {api["index"][str(item)]["name"]: item for item in root["items"]}

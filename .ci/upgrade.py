@@ -28,9 +28,9 @@ from typing import Any
 
 from nodes import Nodes
 
-OLD_VERSION = 9
-NEW_VERSION = 10
-NEW_RELEASE = "0.6.0"
+OLD_VERSION = 10
+NEW_VERSION = 11
+NEW_RELEASE = "0.7.0"
 NODES = (1, 2, 3)
 DEADLINE_SECONDS = 120
 # Packages that are submitted but have not run yet.
@@ -354,13 +354,6 @@ def retry_dead_letters(cluster: Cluster) -> None:
         kill_doomed(cluster)
 
 
-def check_defaults(cluster: Cluster) -> None:
-    """Only a queue that is created after finalization has the new defaults."""
-    for queue, attempts in (("ballast", 5), ("early", 5), ("late", 20)):
-        cluster.run("queue", "create", queue, binary=cluster.new)
-        assert cluster.query("queue", "show", queue)["settings"]["max_attempts"] == attempts, queue
-
-
 def scenario(cluster: Cluster) -> None:
     old, new = cluster.old, cluster.new
     assert NEW_RELEASE in cluster.run("--version", binary=new), f"the new binary is not version {NEW_RELEASE}"
@@ -396,7 +389,6 @@ def scenario(cluster: Cluster) -> None:
     print("upgrade again and finalize")
     for node in NODES:
         replace(cluster, load, node, new)
-    cluster.run("queue", "create", "early", binary=new)
     backup = str(cluster.directory / "before-finalize.backup")
     cluster.run("backup", "create", backup, binary=new)
     cluster.run("cluster", "finalize", binary=new)
@@ -408,7 +400,6 @@ def scenario(cluster: Cluster) -> None:
     cluster.run("cluster", "snapshot", "--node", "2")
     old_binary_refuses(cluster, load, 2)
 
-    check_defaults(cluster)
     retry_dead_letters(cluster)
     load.finish()
     load.backlog.finish()

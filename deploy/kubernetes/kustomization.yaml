@@ -14,7 +14,7 @@ images:
   - name: wharf
     # Your build of deploy/docker/Dockerfile.
     newName: registry.example.org/wharf
-    newTag: 0.6.0
+    newTag: 0.7.0
 
 # The generated name ends in a hash of the content, so ./rollout replaces the pods after a change.
 configMapGenerator:
