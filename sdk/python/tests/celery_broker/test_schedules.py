@@ -13,7 +13,6 @@ import pytest
 from celery import beat
 
 from support import SOON, children_of, is_running, until
-from wharf import Consumer
 from wharf.testing import Cluster
 
 full = pytest.mark.full
@@ -286,15 +285,12 @@ def stored_by_0_5(client, node, namespace, tasks, stack):
 
 
 @full
-def test_it_takes_over_from_0_5(release, worker, stored_by_0_5, lock, client, node, namespace, tasks):
+def test_it_takes_over_from_0_5(release, worker, stored_by_0_5, lock, client, namespace):
     daily, paused, foreign = stored_by_0_5("daily"), stored_by_0_5("paused"), stored_by_0_5("tick", "other")
     client.pause_schedule(paused)
-    with Consumer(tasks, node.addr, name="old@test", labels={"task.declaration.0": "x,digest-shop"}):
-        client.trigger_schedule(daily)
-        running = worker(release(daily={}, paused=OFTEN, tick=OFTEN))
-        running.expect("as old@test does")
-        last_time = client.get_schedule(daily).last_time
-        assert "<beat>" not in running.output
+    client.trigger_schedule(daily)
+    last_time = client.get_schedule(daily).last_time
+    running = worker(release(daily={}, paused=OFTEN, tick=OFTEN))
     running.expect("<echo tick>")
     running.expect(f"wharf schedule resume {paused}")
     assert last_runs(lock)["daily"] == last_time
@@ -303,13 +299,3 @@ def test_it_takes_over_from_0_5(release, worker, stored_by_0_5, lock, client, no
     client.resume_schedule(paused)
     running.expect("<echo paused>")
     assert [each.name for each in client.list_schedules(f"{namespace}/")] == [foreign]
-
-
-@full
-def test_it_yields_to_a_0_5_worker_that_starts_later(release, worker, stored_by_0_5, node, tasks):
-    running = worker(release(tick=OFTEN))
-    running.expect("<echo tick>")
-    with Consumer(tasks, node.addr, name="old@test", labels={"task.declaration.0": "digest-shop"}):
-        stored_by_0_5("tick")
-        running.expect("as old@test does")
-    running.expect("<beat>", 2)

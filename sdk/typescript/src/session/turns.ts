@@ -1,6 +1,6 @@
 /**
- * Shares one concurrency limit among several sessions. A worker has several with batch handlers, on a cluster without
- * `Hello.subscriptions`, or if it has more queues and kinds than one session can take.
+ * Shares one concurrency limit among several sessions. A worker has several with batch handlers, or if it has more
+ * queues and kinds than one session can take.
  *
  * The cluster runs the timers of each session's oldest leases, so it would charge attempts to a package that only waits
  * for a slot. When one waits, all sessions release their unstarted packages and pause. Once a slot is free, the session

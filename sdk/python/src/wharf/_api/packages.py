@@ -10,13 +10,12 @@ from .._clock import monotonic
 from .._convert import Duration, seconds, to_dict
 from .._encoding import encode
 from .._middleware import submitting
-from .._tasks import marks
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.nodes import method_of
 from .._transport.operation import Operation
 from .._transport.submit import invoke_submit
-from ..errors import Error, IdConflict, UsageError
+from ..errors import Error, UsageError
 from ..types import Event, NewMessage, NewPackage, Package, PackageOptions, Receipt, State
 from .feed import Feed
 from .messages import build, fill_package, list_all, new_id, to_package, to_receipt
@@ -72,14 +71,7 @@ def submit_prepared(
 
 
 def _submit_one(context: Context, request: proto.SubmitRequest, timeout: Duration | None) -> Operation[Receipt]:
-    try:
-        response = yield from invoke_submit(context, request, proto.SubmitResponse, timeout)
-    except IdConflict:
-        if not marks.remove_unset(request.packages[0]):
-            raise
-        response = yield from invoke_submit(context, request, proto.SubmitResponse, timeout)
-        if not response.results[0].duplicate:
-            raise
+    response = yield from invoke_submit(context, request, proto.SubmitResponse, timeout)
     return to_receipt(response.results[0])
 
 

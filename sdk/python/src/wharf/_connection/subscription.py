@@ -36,7 +36,6 @@ def _chunks(items: list[str], size: int) -> list[list[str]]:
 class Subscription:
     def __init__(self, kinds: Kinds) -> None:
         self.kinds = kinds
-        self.per_queue = len(set(map(tuple, kinds.values()))) > 1
         self.ended: set[str] = set()
         self.missing: list[str] = []
         self.seen: set[str] = set()
@@ -51,12 +50,7 @@ class Subscription:
         return [queue for queue in self.kinds if queue not in self.missing] or self.missing[:1]
 
     def fill(self, hello: proto.Hello) -> None:
-        queues = self.queues()
-        if self.per_queue:
-            hello.subscriptions.extend(proto.QueueKinds(queue=queue, kinds=self.kinds[queue]) for queue in queues)
-        else:
-            hello.queues.extend(queues)
-            hello.kinds.extend(self.kinds[queues[0]])
+        hello.subscriptions.extend(proto.QueueKinds(queue=queue, kinds=self.kinds[queue]) for queue in self.queues())
 
     def welcomed(self) -> None:
         queues = self.queues()

@@ -3,8 +3,8 @@
 A submit has its marks in the label of the time zones, which deduplication ignores. A result and the payload of
 `continue_as` have no labels of their own, so theirs are parameters of the content type.
 
-Both places are small, and earlier releases restore a step only if its content type is unchanged. The mark of the unset
-fields can therefore also follow the JSON as whitespace, with a space or a tab for each bit.
+Both places are small, and a step is restored only if its content type is unchanged. The mark of the unset fields can
+therefore also follow the JSON as whitespace, with a space or a tab for each bit.
 """
 
 import base64
@@ -12,7 +12,7 @@ import json
 import re
 from typing import Any
 
-from .. import _encoding, proto
+from .. import _encoding
 
 LABEL = "task.zones"
 MAX_LABEL_BYTES = 1024
@@ -68,19 +68,6 @@ def with_unset(plain: object, mark: str) -> _encoding.EncodedJson:
     encoded = _encoding.EncodedJson(with_trailer(plain, ""))
     encoded.content_type = content_type
     return encoded
-
-
-def remove_unset(package: proto.NewPackage) -> bool:
-    """Gives a package the content that earlier releases sent, to ask whether it is a duplicate of theirs.
-
-    Returns False if it already has that. If the id has become free meanwhile, this package is stored. It therefore gets
-    an unreadable mark, so that it fails instead of running with every field set.
-    """
-    if not read_unset(package.payload, package.content_type):
-        return False
-    package.payload, package.content_type = package.payload.rstrip(b" \t"), _encoding.JSON
-    package.labels[LABEL] = json.dumps({UNSET: "?"})
-    return True
 
 
 def with_trailer(plain: object, mark: str) -> bytes:

@@ -1,10 +1,9 @@
-"""Takes over from SDK 0.5, whose workers stored each entry of `beat_schedule` as a schedule in the cluster.
+"""Takes over the schedules that SDK 0.5 has left in the cluster, one for each entry of `beat_schedule`.
 
 A schedule that an operator has paused stays, and keeps its entry from running until it is resumed or deleted.
 """
 
 import logging
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC
 
@@ -13,7 +12,7 @@ from ...errors import NotFound, PermissionDenied
 from .. import _names
 from .journal import Journal
 
-_APP, _DIGEST, _KEY = "task.app", "task.declaration", "celery.entry"
+_APP, _KEY = "task.app", "celery.entry"
 _MAX_KEY_LENGTH = 64
 
 log = logging.getLogger("wharf")
@@ -44,14 +43,12 @@ class Adoption:
         owner = f"celery:{settings.schedules}"
         return [each for page in pages for each in page.schedules if each.package.labels.get(_APP) == owner]
 
-    def adopt(self) -> str | None:
-        """Moves the last runs to the journal and deletes the schedules, or returns a worker that still declares one."""
+    def adopt(self) -> None:
+        """Moves the last runs to the journal and deletes the schedules."""
         schedules, journal = self.schedules(), self._journal
-        if worker := next(self._declarers(schedules), None):
-            return worker
         journal.adopting = [each.name for each in schedules if not each.paused or each.name in journal.adopting]
         if not journal.adopting:
-            return None
+            return
         journal.save()
         for name in journal.adopting:
             # Once it is paused, its last run is final.
@@ -64,12 +61,3 @@ class Adoption:
             log.info("beat: took over schedule %s", name)
         journal.adopting = []
         journal.save()
-        return None
-
-    def _declarers(self, schedules: list[proto.Schedule]) -> Iterator[str]:
-        for queue in {each.package.queue for each in schedules}:
-            for page in self._broker.pages(proto.ListWorkersRequest(queue=queue), proto.ListWorkersResponse):
-                for worker in page.workers:
-                    declared = ",".join(value for name, value in worker.labels.items() if name.startswith(_DIGEST))
-                    if any(each.package.labels[_DIGEST] in declared.split(",") for each in schedules):
-                        yield worker.worker

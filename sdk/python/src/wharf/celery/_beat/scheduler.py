@@ -16,8 +16,6 @@ from .._broker import Broker
 from . import adoption, child
 from .journal import Journal, abandon
 
-ADOPTION_SECONDS = 2.0
-
 log = logging.getLogger("wharf")
 
 
@@ -58,11 +56,7 @@ def run(app: Any, options: dict[str, Any], embedded: bool, broker: Broker, lock:
         journal = Journal(broker, lock, parent)
         journal.recover()
         former = adoption.Adoption(journal)
-        if worker := former.adopt():
-            log.warning("beat: the cluster runs the entries until no worker has SDK 0.5, as %s does", worker)
-            while former.adopt():
-                if child.wait([parent], ADOPTION_SECONDS):
-                    return
+        former.adopt()
         broker.send_tasks_with(journal.send)
         _Service(app, journal, former, parent, options).start(embedded)
     except Exception:
@@ -136,7 +130,7 @@ class _Service(beat.Service):
         return 0
 
     def _apply_entry(self, apply_entry: Any, entry: Any, *args: Any, **kwargs: Any) -> Any:
-        """A worker with SDK 0.5 can start at any time, and an operator can resume a schedule."""
+        """An operator can resume a paused schedule at any time."""
         schedules = self._former.schedules()
         if running := next((each for each in schedules if not each.paused), None):
             abandon(f"restarting to take over schedule {running.name}")
