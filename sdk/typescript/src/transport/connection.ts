@@ -25,8 +25,6 @@ const PROBE_AFTER_MS = 300;
 /** A response that takes longer than an election suggests overload, so only this share of the ticks probe. */
 const ELECTION_MS = 3_000;
 const LATE_PROBE_SHARE = 0.1;
-/** A handshake that takes longer is replaced, within the default failover grace period. The server has the same limit. */
-const HANDSHAKE_MS = 10_000;
 /** Replaces the server's default deadline of 10 seconds. The SDK enforces the caller's timeout itself. */
 const NO_SERVER_DEADLINE = "24H";
 
@@ -39,6 +37,8 @@ export interface ConnectionOwner {
   wasAccepted: boolean;
   /** `silenceTimeout`, or more if earlier connections to this node have exceeded it. */
   silenceLimit(connection: Connection): number;
+  /** The time limit for the handshake of a new connection. */
+  handshakeLimit(addr: string): number;
   requestMetadata(connection: Connection, token: string | undefined): Metadata;
   learn(connection: Connection, metadata: Metadata): void;
   failed(connection: Connection, error: WharfError): void;
@@ -57,6 +57,7 @@ export interface CallListener<Response> {
 export class Connection {
   /** When part of a large message last arrived. */
   progressAt = 0;
+  readonly handshakeMs: number;
   readonly #tlsContext: SecureContext | undefined;
   readonly #channel: Channel;
   readonly #calls = new Set<Call>();
@@ -73,6 +74,7 @@ export class Connection {
     readonly main?: Connection,
   ) {
     this.#retired = main !== undefined;
+    this.handshakeMs = main?.handshakeMs ?? owner.handshakeLimit(addr);
     this.#tlsContext = owner.tlsContext();
     this.#channel = new Channel(addr, this.#tlsContext, {
       ready: (session) => this.#calls.forEach((call) => call.stream.start(session)),
@@ -94,7 +96,12 @@ export class Connection {
   /** True if the node has accepted the socket, and can still be expected to finish the TLS and HTTP/2 handshakes. */
   get handshaking(): boolean {
     const { connectedAt, closed } = this.#channel;
-    return !this.ready && !closed && connectedAt !== undefined && performance.now() - connectedAt < HANDSHAKE_MS;
+    return !this.ready && !closed && connectedAt !== undefined && performance.now() - connectedAt < this.handshakeMs;
+  }
+
+  /** True if the node has accepted the socket and kept it open, but has not finished the handshakes in time. */
+  get handshakeExpired(): boolean {
+    return !this.ready && !this.isOpening && !this.#channel.closed && !this.handshaking;
   }
 
   /** True if the connection is worth keeping after a call has timed out. Two missed pings mean that it is not. */
@@ -196,7 +203,7 @@ export class Connection {
     if (handshakeExpired || this.#silentMs > limit + uploadMs) {
       if (this.handshaking) return this.#abandonHandshakeWaiters();
       const message = handshakeExpired
-        ? `${this.addr} did not finish the handshake within ${HANDSHAKE_MS} ms`
+        ? `${this.addr} did not finish the handshake within ${this.handshakeMs} ms`
         : `${this.addr} sent nothing for ${this.#silentMs} ms`;
       return this.#fail(connected ? deadlineError(message, this.ready) : unreachable(message));
     }

@@ -25,6 +25,10 @@ const FIRST_RETRY_MS = 1_000;
 const LONGEST_RETRY_MS = 30_000;
 /** With few addresses, one that leads to a node without a leader is tried again, on a new connection. */
 const CONNECTIONS_PER_SEARCH = 4;
+/** A handshake that takes longer is replaced, within the default failover grace period. The server has the same limit. */
+const HANDSHAKE_MS = 10_000;
+/** The limit doubles up to this while the handshakes with an address time out. */
+const LONGEST_HANDSHAKE_MS = 40_000;
 const STATUS_PATIENCE_MS = 1_000;
 const SLOW_STATUS_PATIENCE_MS = 12_000;
 
@@ -53,6 +57,7 @@ export class Nodes implements ConnectionOwner {
   readonly #checking = new Set<string>();
   #retry: { addr: string; pause: number; at: number } | undefined;
   readonly #silenceLimits = new Map<string, number>();
+  readonly #handshakeLimits = new Map<string, number>();
   #probedTerm = 0;
   #closed = false;
 
@@ -99,7 +104,11 @@ export class Nodes implements ConnectionOwner {
 
   connection(addr: string): Connection {
     if (this.#closed) throw closedError();
-    if (this.#connections.get(addr)?.usable === false) this.#drop(addr);
+    const old = this.#connections.get(addr);
+    if (old?.usable === false) {
+      this.#adaptHandshakeLimit(old);
+      this.#drop(addr);
+    }
     let connection = this.#connections.get(addr);
     if (!connection) this.#connections.set(addr, (connection = new Connection(addr, this)));
     return connection;
@@ -114,6 +123,10 @@ export class Nodes implements ConnectionOwner {
 
   silenceLimit({ addr }: Connection): number {
     return this.#silenceLimits.get(addr) ?? this.silenceTimeout;
+  }
+
+  handshakeLimit(addr: string): number {
+    return this.#handshakeLimits.get(addr) ?? HANDSHAKE_MS;
   }
 
   close(): void {
@@ -132,7 +145,10 @@ export class Nodes implements ConnectionOwner {
 
   learn({ addr }: Connection, metadata: Metadata): void {
     const cluster = metadata[CLUSTER_KEY]?.toString();
-    if (cluster) this.#silenceLimits.delete(addr);
+    if (cluster) {
+      this.#silenceLimits.delete(addr);
+      this.#handshakeLimits.delete(addr);
+    }
     if (cluster && this.seeds.includes(addr)) this.#cluster = cluster;
     if (!cluster || cluster !== this.#cluster) return;
     const leader = metadata[LEADER_KEY]?.toString() ?? "";
@@ -150,6 +166,7 @@ export class Nodes implements ConnectionOwner {
   failed(connection: Connection, error: WharfError): void {
     const { addr } = connection;
     if (this.#connections.get(addr) !== (connection.main ?? connection)) return; // a late report about a replaced connection
+    this.#adaptHandshakeLimit(connection);
     const timedOut = error.code === "DEADLINE_EXCEEDED";
     // A node without a leader may be cut off, and the same address may lead to another one next time.
     const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error) || error.reason === "NO_LEADER";
@@ -302,6 +319,10 @@ export class Nodes implements ConnectionOwner {
     for (const other of this.#connections.keys()) {
       if (other !== addr && !this.seeds.includes(other) && !this.#checking.has(other)) this.#drop(other);
     }
+  }
+
+  #adaptHandshakeLimit({ addr, handshakeExpired, handshakeMs }: Connection): void {
+    if (handshakeExpired) this.#handshakeLimits.set(addr, Math.min(2 * handshakeMs, LONGEST_HANDSHAKE_MS));
   }
 
   #postpone(addr: string): void {

@@ -22,6 +22,8 @@ MAX_LONG_CALLS = 90
 """Streams and waits on one connection. HTTP/2 proxies allow at least 100, which leaves some for short calls."""
 HANDSHAKE_SECONDS = 10
 """The server's own limit. It leaves time to replace a stuck connection within the default failover grace period."""
+LONGEST_HANDSHAKE_SECONDS = 40
+"""The limit doubles up to this while the handshakes with an address time out."""
 
 
 class Lane(enum.Enum):
@@ -36,12 +38,19 @@ class Node:
     """The channel closes when the last reference is dropped, so calls that are in progress can finish."""
 
     def __init__(
-        self, config: Config, credentials: Credentials, address: str, lane: Lane, extra_of: Node | None = None
+        self,
+        config: Config,
+        credentials: Credentials,
+        address: str,
+        lane: Lane,
+        handshake_seconds: int = HANDSHAKE_SECONDS,
+        extra_of: Node | None = None,
     ) -> None:
         green.prepare()
         self.credentials = credentials
         self.address = address
         self.lane = lane
+        self.handshake_seconds = handshake_seconds
         self.long_calls: weakref.WeakSet[object] = weakref.WeakSet()
         self.extras: weakref.WeakSet[Node] = weakref.WeakSet()
         """Further connections for the long calls that exceed the limit of this one."""
@@ -49,7 +58,7 @@ class Node:
         self.has_had_submit = False
         self.has_served = False
         self.sharing = Sharing(BATCH_BYTES)
-        self.direct = Direct(config, credentials, address, HANDSHAKE_SECONDS)
+        self.direct = Direct(config, credentials, address, handshake_seconds)
         weakref.finalize(self, setattr, self.direct, "is_wanted", False).atexit = False
         # gRPC sends a keepalive only while it receives nothing, so a slow download is safe. During an upload, the
         # keepalive waits behind the data.
@@ -66,7 +75,7 @@ class Node:
             ("grpc.http2.bdp_probe", 0),
             ("grpc.http2.lookahead_bytes", 4 << 20),
             ("grpc.http2.max_pings_without_data", 0),
-            ("grpc.min_reconnect_backoff_ms", 1000 * HANDSHAKE_SECONDS),  # Despite its name, the connect timeout.
+            ("grpc.min_reconnect_backoff_ms", 1000 * handshake_seconds),  # Despite its name, the connect timeout.
             ("grpc.max_reconnect_backoff_ms", 1_000),
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
@@ -86,7 +95,7 @@ class Node:
         self.direct.close()
 
     def is_connecting(self) -> bool:
-        """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""
+        """Whether a connection attempt is in progress. It gets `handshake_seconds`, even if no call waits for it."""
         return shielded(self._state, connect=False) in grpc.ChannelConnectivity.CONNECTING.value
 
     def connect(self) -> bool:

@@ -28,7 +28,7 @@ from .credentials import CredentialFiles, Credentials, accepted_files
 from .future import Future
 from .http2 import Call
 from .interrupts import shielded
-from .node import MAX_LONG_CALLS, Lane, Node
+from .node import HANDSHAKE_SECONDS, LONGEST_HANDSHAKE_SECONDS, MAX_LONG_CALLS, Lane, Node
 from .operation import Signal
 from .probe import PROBE_TIMEOUT, Probe
 from .search import STAGGER, Search, has_answered
@@ -76,6 +76,7 @@ class Nodes:
         """The cluster has accepted this worker, so its address and credentials are not a mistake."""
         self._was_accepted = False
         self._probe_timeouts: dict[str, float] = {}
+        self._handshake_limits: dict[tuple[str, Lane], int] = {}
         self._closed = False
         self._reset()
 
@@ -127,7 +128,8 @@ class Nodes:
         with self._lock:
             carrier = next((each for each in (node, *node.extras) if len(each.long_calls) < MAX_LONG_CALLS), None)
             if carrier is None:
-                carrier = shielded(Node, self.config, node.credentials, node.address, node.lane, extra_of=node)
+                limit = node.handshake_seconds
+                carrier = shielded(Node, self.config, node.credentials, node.address, node.lane, limit, extra_of=node)
                 self._all.add(carrier)
                 node.extras.add(carrier)
             carrier.long_calls.add(call)
@@ -151,7 +153,8 @@ class Nodes:
                 raise UsageError("the client is closed")
             credentials = self._credentials.get()
             if (node := self._open.get((address, lane))) is None or node.credentials is not credentials:
-                node = shielded(Node, self.config, credentials, address, lane)
+                limit = self._handshake_limits.get((address, lane), HANDSHAKE_SECONDS)
+                node = shielded(Node, self.config, credentials, address, lane, limit)
                 self._all.add(node)
                 self._open[address, lane] = node
             return node
@@ -206,6 +209,8 @@ class Nodes:
         return self.start(node, _GET_STATUS, b"", timeout, with_token)
 
     def succeeded(self, node: Node, call: Any) -> None:
+        if not node.has_served:
+            self._handshake_limits.pop((node.address, node.lane), None)
         self._was_accepted = node.has_served = True
         if self._current is None:
             with self._lock:
@@ -246,6 +251,7 @@ class Nodes:
 
     def report(self, node: Node, error: Error) -> None:
         with self._lock:
+            self._adapt_handshake_limit(node, error)
             # A node without a leader may be cut off, and the same address may lead to another one next time.
             if status.is_transport(error) or error.reason == "NO_LEADER":
                 if self._is_open(node):
@@ -365,7 +371,9 @@ class Nodes:
         if call.code() is grpc.StatusCode.OK:
             trusted = metadata.get("wharf-cluster") == self._cluster
         else:
-            trusted = status.from_call(call, node.address).reason == "UNAUTHENTICATED"
+            error = status.from_call(call, node.address)
+            trusted = error.reason == "UNAUTHENTICATED"
+            self._adapt_handshake_limit(node, error)
         with self._lock:
             if trusted and node.address == self._leader:
                 self._move_to_leader()
@@ -373,6 +381,10 @@ class Nodes:
                 self._disconnect(node.address)
                 self._postpone(node.address)
             self.verifying.discard(node.address)
+
+    def _adapt_handshake_limit(self, node: Node, error: Error) -> None:
+        if status.is_handshake_timeout(error):
+            self._handshake_limits[node.address, node.lane] = min(2 * node.handshake_seconds, LONGEST_HANDSHAKE_SECONDS)
 
     def _learn(self, node: Node, metadata: dict[str, str]) -> None:
         if node.address in self.config.addresses:

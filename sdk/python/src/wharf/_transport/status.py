@@ -30,6 +30,7 @@ _TLS_REFUSALS = {
 _HTTP_STATUS = re.compile(r"http2 header with status: (\d+)")
 _PROXY_PAGE = "a proxy returned HTTP"
 _KEEPALIVE = re.compile(r"(ping|keepalive|watchdog) timeout")
+_HANDSHAKE_TIMEOUT = re.compile(r"Handshake \w+ failed \(Endpoint closing|timed out before receiving SETTINGS")
 _STREAM_RESET = re.compile(r"RST_STREAM|GOAWAY|Stream removed|too_many_pings")
 
 
@@ -111,6 +112,11 @@ def unresponsive(address: str) -> Error:
 def is_keepalive_timeout(error: Error) -> bool:
     """Whether no byte arrived on the connection, which rules out a slow download."""
     return bool(_KEEPALIVE.search(error.message))
+
+
+def is_handshake_timeout(error: Error) -> bool:
+    """Whether the node has accepted the socket, but not finished the TLS and HTTP/2 handshakes in time."""
+    return bool(_HANDSHAKE_TIMEOUT.search(error.message))
 
 
 def is_proxy_page(error: Error) -> bool:
