@@ -14,9 +14,15 @@ from pathlib import Path
 from google.protobuf.json_format import MessageToDict
 
 from wharf import proto
+from wharf._worker.runtime import Runtime
 
 ROOT = Path(__file__).resolve().parents[3]
 SOON = 40
+STALL = 6
+"""Seconds for a timer that a test cannot control, such as the server's, and that must outlast a stall."""
+HOUR = 3600
+SEED = int(os.environ.get("WHARF_SEED") or 0)
+"""Added to the seeds of random tests."""
 
 
 def until(condition, what="the condition", timeout=SOON):
@@ -25,6 +31,25 @@ def until(condition, what="the condition", timeout=SOON):
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.02)
     return value
+
+
+def time_out(package):
+    """Makes the running attempt exceed its handler's timeout. It needs the fixture `manual_timeouts`."""
+    Path(os.environ["TIMEOUT_REQUESTS"], package.id).touch()
+
+
+def obey_time_out(patch=setattr):
+    """A worker in its own process calls this. The requests are files, because a pool process can make them."""
+
+    def check_attempts(runtime):
+        for running in list(runtime._running.values()):
+            with suppress(FileNotFoundError):
+                Path(os.environ["TIMEOUT_REQUESTS"], running.delivery.id).unlink()
+                running.started -= running.handler.timeout
+        original(runtime)
+
+    original = Runtime._check_attempts
+    patch(Runtime, "_check_attempts", check_attempts)
 
 
 def job_runs(client, queue, id):

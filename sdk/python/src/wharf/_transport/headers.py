@@ -52,7 +52,7 @@ def encode_timeout(seconds: float) -> bytes:
 def decode(block: bytes) -> Headers:
     """The result is shared, and must not be changed. Raises `HPACKError`."""
     decoder = hpack.Decoder(MAX_HEADER_BYTES)
-    decoder.header_table_size = 0
+    decoder.header_table_size = decoder.max_allowed_table_size = 0
     return {name.decode("latin-1"): value.decode("latin-1") for name, value in decoder.decode(block, raw=True)}
 
 
@@ -77,5 +77,8 @@ def conclude(attempt: Attempt, headers: Headers, body: bytes, trailers: Headers)
 
 
 def _with_binary_values(headers: Headers) -> Metadata:
-    """gRPC may leave out the padding of Base64."""
-    return [(key, base64.b64decode(value + "==") if key.endswith("-bin") else value) for key, value in headers.items()]
+    """gRPC may leave out the padding of Base64. Raises `binascii.Error`."""
+    return [
+        (key, base64.b64decode(value.encode("latin-1") + b"==") if key.endswith("-bin") else value)
+        for key, value in headers.items()
+    ]

@@ -1,7 +1,8 @@
 """A minimal HTTP/2 client (RFC 9113) for unary gRPC calls, one at a time, on the caller's thread.
 
 It never waits for flow control: it declines a request that does not fit the peer's windows. It never resets a stream
-either: a call that ends without its response, for whatever reason, closes the connection.
+either: a call that ends without its response, for whatever reason, closes the connection. So does an invalid frame,
+because it may have been the one that the call is waiting for.
 """
 
 import binascii
@@ -19,9 +20,9 @@ from .attempt import Attempt
 from .interrupts import is_from_handler
 from .tls import NO_SIGPIPE, READ_BYTES, Tls
 
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
-END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY = 0x1, 0x1, 0x4, 0x8, 0x20
-HEADER_TABLE_SIZE, ENABLE_PUSH, INITIAL_WINDOW_SIZE = 1, 2, 4
+DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
+END_STREAM, ACK, END_HEADERS, PADDED, HAS_PRIORITY = 0x1, 0x1, 0x4, 0x8, 0x20
+HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE = 1, 2, 3, 4
 
 MAX_FRAME_BYTES = 16_384
 """The size that every peer must accept."""
@@ -29,11 +30,12 @@ DEFAULT_WINDOW = 65_535
 RECEIVE_WINDOW = 16 << 20
 """A stream's window is never refilled, so this is also the limit of a response."""
 MAX_UNSENT_BYTES = 1 << 20
-LAST_STREAM = 2**31 - 1
+LAST_STREAM = MAX_WINDOW = 2**31 - 1
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _HEAD = struct.Struct(">IBI")  # The length and type, the flags, and the stream.
 _SETTING = struct.Struct(">HI")
+_LENGTHS = {PRIORITY: 5, RST_STREAM: 4, PING: 8, WINDOW_UPDATE: 4}
 
 
 class _ProtocolError(Exception):
@@ -48,8 +50,14 @@ def _number(payload: bytes) -> int:
     return int.from_bytes(payload[:4]) & LAST_STREAM
 
 
-def _content(flags: int, payload: bytes) -> bytes:
-    return payload[1 : len(payload) - payload[0]] if flags & PADDED and payload else payload
+def _content(flags: int, payload: bytes, start: int = 0) -> bytes:
+    """Removes the padding, and the first `start` bytes of what it encloses."""
+    end = len(payload)
+    if flags & PADDED:
+        start, end = start + 1, end - int.from_bytes(payload[:1])
+    if start > end:
+        raise _ProtocolError("a frame is too short for its padding or priority")
+    return payload[start:end]
 
 
 class Call(Attempt):
@@ -84,9 +92,12 @@ class Connection:
         self._call: Call | None = None
         self._stream = -1
         self._window = self._stream_window = DEFAULT_WINDOW
+        self._max_streams = 1
         self._consumed = 0
         self._received = b""
-        self._block, self._block_flags = b"", 0
+        self._block: bytes | None = None
+        """The start of a header block whose next fragment must be the next frame."""
+        self._block_flags = 0
         self._poll = select.poll()
         self._poll.register(channel, select.POLLIN)
         channel.setblocking(False)
@@ -109,7 +120,8 @@ class Connection:
         self._catch_up()
         block += headers.encode_timeout(timeout)
         body = b"\0" + len(message).to_bytes(4) + message
-        if self.is_open and len(block) <= MAX_FRAME_BYTES and len(body) <= min(self._window, self._stream_window):
+        fits = len(block) <= MAX_FRAME_BYTES and len(body) <= min(self._window, self._stream_window)
+        if self.is_open and self._max_streams and fits:
             self._add_request(block, body)
             call = self._call = Call(self, timeout, holder)
             return call
@@ -213,48 +225,75 @@ class Connection:
         data, start = self._received + data, 0
         while len(data) - start >= _HEAD.size:
             first, flags, stream = _HEAD.unpack_from(data, start)
-            if (length := first >> 8) > MAX_FRAME_BYTES:
-                raise _ProtocolError(f"a frame has {length:,} bytes")
+            length, kind, stream = first >> 8, first & 0xFF, stream & LAST_STREAM
+            if length > MAX_FRAME_BYTES or length != _LENGTHS.get(kind, length):
+                raise _ProtocolError(f"a frame of type {kind} has {length:,} bytes")
             if (end := start + _HEAD.size + length) > len(data):
                 break
+            if not self._is_expected(kind, stream):
+                raise _ProtocolError(f"unexpected frame of type {kind} on stream {stream}")
             if stream:
-                self._on_stream_frame(first & 0xFF, flags, stream, data[end - length : end])
+                self._on_stream_frame(kind, flags, stream, data[end - length : end])
             else:
-                self._on_connection_frame(first & 0xFF, flags, data[end - length : end])
+                self._on_connection_frame(kind, flags, data[end - length : end])
             start = end
         self._received = data[start:]
         if len(self._unsent) > MAX_UNSENT_BYTES:
             raise _ProtocolError("the peer does not read its acknowledgements")
 
+    def _is_expected(self, kind: int, stream: int) -> bool:
+        if self._block is not None:
+            return kind == CONTINUATION and stream == self._stream
+        if kind in (DATA, HEADERS):
+            if (call := self._call) is None or call.has_ended or stream != self._stream:
+                return False
+            return kind == HEADERS or call.headers is not None
+        if kind in (SETTINGS, PING, GOAWAY):
+            return stream == 0
+        if kind in (RST_STREAM, WINDOW_UPDATE):  # These may follow the end of their stream.
+            return (stream % 2 == 1 and stream <= self._stream) or (stream == 0 and kind == WINDOW_UPDATE)
+        return stream != 0 if kind == PRIORITY else kind not in (CONTINUATION, PUSH_PROMISE)
+
     def _on_connection_frame(self, kind: int, flags: int, payload: bytes) -> None:
         if kind == WINDOW_UPDATE:
+            if not 0 < _number(payload) <= MAX_WINDOW - self._window:
+                raise _ProtocolError(f"a window of {self._window:,} bytes cannot grow by {_number(payload):,}")
             self._window += _number(payload)
         elif kind == PING and not flags & ACK:
             self._queue(_frame(PING, ACK, 0, payload))
-        elif kind == SETTINGS and not flags & ACK:
-            self._stream_window = dict(_SETTING.iter_unpack(payload)).get(INITIAL_WINDOW_SIZE, self._stream_window)
-            self._queue(_frame(SETTINGS, ACK, 0))
+        elif kind == SETTINGS:
+            self._on_settings(flags, payload)
         elif kind == GOAWAY:
+            if len(payload) < 8:
+                raise _ProtocolError("a GOAWAY frame is too short")
             self.is_open = False
             if self._call is not None and not self._call.has_outcome() and _number(payload) < self._stream:
                 self._call.void()
 
+    def _on_settings(self, flags: int, payload: bytes) -> None:
+        settings = dict(_SETTING.iter_unpack(payload))
+        if (flags & ACK and settings) or settings.get(INITIAL_WINDOW_SIZE, 0) > MAX_WINDOW:
+            raise _ProtocolError("a SETTINGS frame is invalid")
+        if not flags & ACK:
+            self._stream_window = settings.get(INITIAL_WINDOW_SIZE, self._stream_window)
+            self._max_streams = settings.get(MAX_CONCURRENT_STREAMS, self._max_streams)
+            self._queue(_frame(SETTINGS, ACK, 0))
+
     def _on_stream_frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        if kind == DATA:
-            self._consume(len(payload))
-        if (call := self._call) is None or stream != self._stream or call.has_outcome():
+        if (call := self._call) is None or stream != self._stream:
             return
         if kind == DATA:
+            self._consume(len(payload))
             call.body += _content(flags, payload)
             if len(call.body) > RECEIVE_WINDOW:
                 raise _ProtocolError("a response exceeds its window")
             if flags & END_STREAM:
                 self._end(call, {})
         elif kind == HEADERS:
-            self._block, self._block_flags = b"", flags
-            self._on_block(call, flags, _content(flags, payload)[5 if flags & PRIORITY else 0 :])
+            self._block_flags = flags
+            self._on_block(call, flags, _content(flags, payload, 5 if flags & HAS_PRIORITY else 0))
         elif kind == CONTINUATION:
-            self._on_block(call, flags, payload)
+            self._on_block(call, flags, (self._block or b"") + payload)
         elif kind == RST_STREAM:
             call.fail(grpc.StatusCode.UNAVAILABLE, f"Received RST_STREAM with error code {_number(payload)}")
 
@@ -264,20 +303,26 @@ class Connection:
             self._queue(_frame(WINDOW_UPDATE, 0, 0, self._consumed.to_bytes(4)))
             self._consumed = 0
 
-    def _on_block(self, call: Call, flags: int, fragment: bytes) -> None:
-        self._block += fragment
-        if len(self._block) > headers.MAX_HEADER_BYTES:
+    def _on_block(self, call: Call, flags: int, block: bytes) -> None:
+        if len(block) > headers.MAX_HEADER_BYTES:
             raise _ProtocolError("the headers are too large")
-        if not flags & END_HEADERS:
+        self._block = None if flags & END_HEADERS else block
+        if self._block is not None:
             return
-        fields = headers.decode(self._block)
-        if call.headers is None and not fields.get(":status", "").startswith("1"):
+        fields, is_last = headers.decode(block), self._block_flags & END_STREAM
+        if call.headers is not None:
+            if not is_last:
+                raise _ProtocolError("the trailers do not end the stream")
+        elif not fields.get(":status", "").startswith("1"):
             call.headers = fields
-        if self._block_flags & END_STREAM:
+        elif is_last:
+            raise _ProtocolError("an interim response ends the stream")
+        if is_last:
             self._end(call, fields)
-        elif call.headers is fields and headers.is_error_page(fields):
+        elif call.headers is not None and headers.is_error_page(fields):
             headers.conclude(call, fields, b"", {})
 
     def _end(self, call: Call, trailers: headers.Headers) -> None:
-        headers.conclude(call, call.headers or {}, bytes(call.body), trailers)
+        if not call.has_outcome():
+            headers.conclude(call, call.headers or {}, bytes(call.body), trailers)
         call.has_ended = True
