@@ -2,11 +2,12 @@
 //
 // A call goes to the current node. If there is none, a search asks the configured addresses (seeds) for their
 // status. Responses name the leader, which is checked in the background and then becomes the current node. Each
-// connection (link) times out those of its streams that make no progress. A failed stream retires its link, so the
-// retry starts another search.
+// connection (link) times out those of its streams that make no progress. After a failed stream, the retry starts
+// another search. The link is replaced, unless it may still work and a new one would lead to the same node.
 package transport
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -38,14 +39,15 @@ type Conn struct {
 	doubted    *link // Was current until a caller gave up on it. The next search asks it first.
 	cursor     int   // The seed at which the next search starts.
 	search     *search
-	dials      map[string]int // Connections so far, by host name.
+	dials      map[string]int           // Connections so far, by host name.
+	handshakes map[string]time.Duration // The limit for each address whose latest handshake has timed out.
 	cluster    string
 	hint       hint
 }
 
 // New validates the configuration, and reads its files.
 func New(config Config) (*Conn, error) {
-	c := &Conn{config: config, links: map[string]*link{}, dials: map[string]int{}}
+	c := &Conn{config: config, links: map[string]*link{}, dials: map[string]int{}, handshakes: map[string]time.Duration{}}
 	var err error
 	if c.seeds, err = config.seeds(); err != nil {
 		return nil, err
@@ -112,7 +114,7 @@ func (c *Conn) withNode(ctx context.Context, use func(*link)) error {
 // linkTo returns the main link to an address. The caller holds mu.
 func (c *Conn) linkTo(addr string) *link {
 	if c.links[addr] == nil {
-		c.links[addr] = c.newLink(addr)
+		c.links[addr] = c.newLink(addr, cmp.Or(c.handshakes[addr], connectLimit))
 	}
 	return c.links[addr]
 }
@@ -130,10 +132,19 @@ func (c *Conn) adopt(l *link) {
 
 // leave gives up on a link, so that the next call tries another node first. The caller holds mu.
 func (c *Conn) leave(l *link) {
-	if l == c.current {
-		c.cursor = slices.Index(c.seeds, l.addr) + 1
-	}
+	c.passOver(l)
 	l.retire()
+}
+
+// passOver makes the next call try another node first, because this one cannot serve it now. The link is replaced only
+// if its address can lead to another node. The caller holds mu.
+func (c *Conn) passOver(l *link) {
+	if l == c.current {
+		c.current, c.cursor = nil, slices.Index(c.seeds, l.addr)+1
+	}
+	if !l.direct {
+		l.retire()
+	}
 }
 
 // Interrupted returns the error for a request whose context has ended.

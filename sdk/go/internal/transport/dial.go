@@ -10,7 +10,10 @@ import (
 )
 
 // dial connects to one of a name's addresses. Each connection starts with another, because they can be different nodes.
-func (l *link) dial(ctx context.Context, _ string) (net.Conn, error) {
+// gRPC ends attempt when the handshake has ended or timed out.
+func (l *link) dial(attempt context.Context, _ string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(attempt, connectLimit)
+	defer cancel()
 	host, port, err := net.SplitHostPort(l.addr)
 	if err != nil {
 		return nil, err
@@ -25,7 +28,19 @@ func (l *link) dial(ctx context.Context, _ string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	context.AfterFunc(attempt, func() { l.handshakeEnded(attempt.Err() == context.DeadlineExceeded) })
 	return countingConn{socket, &l.received}, nil
+}
+
+// handshakeEnded sets the limit for the address's next link. It doubles until a handshake fits.
+func (l *link) handshakeEnded(timedOut bool) {
+	l.conn.mu.Lock()
+	defer l.conn.mu.Unlock()
+	if timedOut {
+		l.conn.handshakes[l.addr] = min(2*l.handshake, longestHandshake)
+	} else {
+		delete(l.conn.handshakes, l.addr)
+	}
 }
 
 func (c *Conn) nextDial(host string) int {

@@ -56,7 +56,7 @@ func (c *Conn) follow() {
 	l.probe(func(a answer) {
 		// A node of another cluster rejects the cluster's id before it asks for credentials.
 		ours := l.trusted || a.status.ClusterId == c.cluster || fault.Is(a.err, "UNAUTHENTICATED", "DENIED")
-		if h.addr == l.addr && ours && !l.retired {
+		if h.addr == l.addr && ours && a.serves() && !l.retired {
 			*h, l.trusted = hint{addr: l.addr}, true
 			c.adopt(l)
 		} else if h.addr == l.addr {

@@ -20,7 +20,8 @@ const (
 	SlowestRate = 100_000
 
 	basePatience     = 3 * time.Second
-	handshakeLimit   = 10 * time.Second
+	connectLimit     = 10 * time.Second // To open a socket, and at first also to finish the handshake.
+	longestHandshake = 40 * time.Second
 	overdue          = 500 * time.Millisecond // After this long without a due response, the other nodes are asked who leads.
 	probeInterval    = 2 * time.Second        // For a link on which no response is due.
 	maxStreams       = 90                     // HTTP/2 proxies allow at least 100.
@@ -33,14 +34,15 @@ func transferTime(bytes int) time.Duration { return time.Duration(bytes) * (time
 
 // link is one HTTP/2 connection.
 type link struct {
-	conn     *Conn
-	addr     string
-	identity *identity
-	hinted   bool // Not a seed, so every request names the expected cluster.
-	channel  *grpc.ClientConn
-	err      error // Why there is no channel.
-	wake     chan struct{}
-	received atomic.Int64
+	conn      *Conn
+	addr      string
+	identity  *identity
+	hinted    bool          // Not a seed, so every request names the expected cluster.
+	handshake time.Duration // The time limit for connecting.
+	channel   *grpc.ClientConn
+	err       error // Why there is no channel.
+	wake      chan struct{}
+	received  atomic.Int64
 
 	// Guarded by Conn.mu, which the methods other than monitor and dial need.
 	main       *link   // Itself, unless it is one of another link's extras.
@@ -48,6 +50,7 @@ type link struct {
 	uploads    bool    // An extra that carries only completions. It stays open as long as its main link.
 	streams    map[*Stream]struct{}
 	trusted    bool // It may get the token.
+	direct     bool // It is a seed, and its node alone advertises that address.
 	retired    bool // It closes once its streams have ended.
 	probing    bool
 	probers    []func(answer)
@@ -55,17 +58,17 @@ type link struct {
 	progressAt time.Time
 }
 
-func (c *Conn) newLink(addr string) *link {
+func (c *Conn) newLink(addr string, handshake time.Duration) *link {
 	seed := slices.Contains(c.seeds, addr)
 	l := &link{
-		conn: c, addr: addr, identity: c.identity, hinted: !seed, trusted: seed,
+		conn: c, addr: addr, identity: c.identity, hinted: !seed, trusted: seed, handshake: handshake,
 		wake: make(chan struct{}, 1), streams: map[*Stream]struct{}{},
 	}
 	l.main = l
 	l.channel, l.err = grpc.NewClient("passthrough:///"+addr,
 		grpc.WithContextDialer(l.dial),
 		grpc.WithTransportCredentials(c.identity.transport),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: handshakeLimit}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: handshake}),
 		grpc.WithStaticStreamWindowSize(windowBytes),
 		grpc.WithStaticConnWindowSize(windowBytes),
 		grpc.WithUserAgent("wharf-go"),
@@ -89,7 +92,7 @@ func (l *link) withCapacity(method string) *link {
 			return extra
 		}
 	}
-	extra := l.conn.newLink(l.addr)
+	extra := l.conn.newLink(l.addr, l.handshake)
 	extra.main, extra.uploads, l.extras = l, uploads, append(l.extras, extra)
 	return extra
 }

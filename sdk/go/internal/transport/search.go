@@ -38,6 +38,18 @@ func (a answer) rejects() bool {
 	return fault.HasCode(a.err, codes.Unauthenticated, codes.PermissionDenied, codes.Unimplemented)
 }
 
+// direct reports whether a new connection would reach the same node. The address of a balancer is advertised by none of
+// its nodes, or by several.
+func (a answer) direct() bool {
+	var advertisers []uint64
+	for _, member := range a.status.GetMembers() {
+		if member.ClientAddr == a.addr {
+			advertisers = append(advertisers, member.Node)
+		}
+	}
+	return slices.Equal(advertisers, []uint64{a.status.GetNode()})
+}
+
 // probe asks the node for its status, unless that is in progress. The caller holds mu, and so does then.
 func (l *link) probe(then func(answer)) {
 	c := l.conn
@@ -56,8 +68,9 @@ func (l *link) probe(then func(answer)) {
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
+		l.main.direct = !l.hinted && a.direct()
 		if !a.serves() {
-			c.leave(l.main) // The node may be cut off, and its address may lead to another one next time.
+			c.passOver(l.main)
 		} else if c.current == nil && l.main.trusted && !l.main.retired {
 			c.adopt(l.main)
 		}
@@ -127,7 +140,7 @@ func (c *Conn) ask(s *search, addrs []string) (answers []answer) {
 func (a answer) leaderless() bool { return a.err == nil || fault.Is(a.err, "NO_LEADER") }
 
 // conclude ends a search that has found no leader. A node that has answered holds calls until an election ends.
-// Without one, calls go to a proxy that rejects the client, so that they report why.
+// Without one, calls go to a proxy that rejects the client, so that they report why, unless an address may still answer.
 func (c *Conn) conclude(s *search, addrs []string, answers []answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,7 +151,8 @@ func (c *Conn) conclude(s *search, addrs []string, answers []answer) {
 		c.endSearch(ErrClosed)
 		return
 	}
-	for _, usable := range []func(answer) bool{answer.leaderless, answer.rejects} {
+	rejects := func(a answer) bool { return a.rejects() && len(answers) == len(addrs) }
+	for _, usable := range []func(answer) bool{answer.leaderless, rejects} {
 		if i := slices.IndexFunc(answers, func(a answer) bool { return usable(a) && slices.Contains(c.seeds, a.addr) }); i >= 0 {
 			c.adopt(c.linkTo(answers[i].addr))
 			return

@@ -178,6 +178,9 @@ func (s *Stream) fail(err error) *fault.Error {
 		if c.reload(); c.identity != l.identity {
 			e = fault.New(codes.Unavailable, "CREDENTIALS_CHANGED", "%s", e.Message)
 		}
+	// A node holds calls during an election. If the link is broken instead, the other seeds serve until a probe shows that.
+	case fault.Is(e, "NO_LEADER", "OUTCOME_UNKNOWN"), e.Code == codes.DeadlineExceeded && len(c.seeds) > 1:
+		c.passOver(l.main)
 	case e.Code == codes.Unavailable, e.Code == codes.DeadlineExceeded:
 		c.leave(l.main)
 	}
@@ -231,7 +234,7 @@ func (s *Stream) Status() (progressAt time.Time, superseded bool) {
 func (s *Stream) Redirect(leader string) {
 	s.link.conn.mu.Lock()
 	defer s.link.conn.mu.Unlock()
-	s.link.conn.leave(s.link.main)
+	s.link.conn.passOver(s.link.main)
 	s.link.conn.setHint(leader)
 }
 

@@ -101,10 +101,23 @@ func TestCallersShareARequestButNotTheirFailures(t *testing.T) {
 	})
 }
 
+func TestOnlyAnAddressThatItsNodeAloneAdvertisesIsDirect(t *testing.T) {
+	members := []*wharfv1.Member{{Node: 1, ClientAddr: "a:1"}, {Node: 2, ClientAddr: "b:1"}, {Node: 3, ClientAddr: "b:1"}}
+	for _, c := range []struct {
+		node   uint64
+		addr   string
+		direct bool
+	}{{1, "a:1", true}, {2, "a:1", false}, {2, "b:1", false}, {1, "balancer:1", false}} {
+		if got := (answer{addr: c.addr, status: &wharfv1.GetStatusResponse{Node: c.node, Members: members}}).direct(); got != c.direct {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
+
 func TestUploadsShareALinkThatClosesWithTheMainOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &Conn{ctx: t.Context(), identity: &identity{transport: insecure.NewCredentials()}}
-		main := c.newLink("127.0.0.1:0") // It connects only for a stream.
+		main := c.newLink("127.0.0.1:0", connectLimit) // It connects only for a stream.
 		pick := func(method string) *link {
 			synctest.Wait()
 			c.mu.Lock()
