@@ -20,7 +20,17 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-var sharedNode func() (*testnode.Node, error)
+const (
+	// patience ends a wait for something that must happen.
+	patience = 2 * time.Minute
+	// longGrace lets a disconnected worker keep its jobs, however long it takes to reconnect.
+	longGrace = "--session-grace=10m"
+)
+
+var (
+	sharedNode    func() (*testnode.Node, error)
+	configureNode sync.Once
+)
 
 // TestMain also checks that no client, worker or handler of any test has left a goroutine.
 func TestMain(m *testing.M) {
@@ -75,8 +85,9 @@ func setup(t *testing.T, config Config) *fixture {
 	t.Parallel()
 	node, err := sharedNode()
 	ok(t, err)
+	configureNode.Do(func() { node.Run(t, "cluster", "set", longGrace) })
 	config.Addr = node.Addr
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	f := &fixture{Client: connect(t, config), t: t, ctx: ctx, node: node, queue: rand.Text()}
 	f.create(f.queue)
@@ -104,9 +115,12 @@ func (f *fixture) submit(args any, options ...SubmitOption) *JobHandle {
 	return handle
 }
 
+// worker returns a worker whose forced stop waits for its handlers and releases, on a slow machine too.
 func (f *fixture) worker(config WorkerConfig) *Worker {
 	config.Logger = slog.New(slog.NewTextHandler(f.t.Output(), nil))
-	return NewWorker(f.Client, config)
+	w := NewWorker(f.Client, config)
+	w.handlerWait, w.releaseWait = patience, patience
+	return w
 }
 
 // start returns a function that waits for the result of Run.

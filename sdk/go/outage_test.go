@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -127,6 +128,22 @@ func TestAProxyThatRefusesFromTheStartIsAnErrorUnlessAnotherServes(t *testing.T)
 	ok(t, err)
 }
 
+func TestAProxyThatRefusesIsNotUsedWhileAnotherMayAnswer(t *testing.T) {
+	f := setup(t, Config{})
+	var searches atomic.Int32
+	searchedTwice, answer := context.WithCancel(f.ctx)
+	defer answer()
+	refusing := f.proxy(func(method string) int {
+		if method != "GetStatus" || searches.Add(1) > 1 {
+			answer()
+		}
+		return 401
+	})
+	slow := f.proxy(func(string) int { <-searchedTwice.Done(); return 0 })
+	_, err := f.through(refusing, slow).Submit(f.ctx, f.queue, nil)
+	ok(t, err)
+}
+
 // secured is a fixture whose node requires tokens.
 type secured struct {
 	*fixture
@@ -135,16 +152,14 @@ type secured struct {
 
 func setupSecured(t *testing.T) secured {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	f := secured{&fixture{t: t, ctx: ctx, queue: "jobs"}, t.TempDir()}
 	admin := f.write("admin", rand.Text()+rand.Text())
 	f.node = testnode.Start(t, "--admin-token-file", admin)
 	f.Client = connect(t, Config{Addr: f.node.Addr, TokenFile: admin})
 	f.create(f.queue)
-	for anonymous, err := connect(t, Config{Addr: f.node.Addr}), error(nil); !errors.Is(err, ErrUnauthenticated) && ctx.Err() == nil; {
-		_, err = anonymous.Job(f.queue, "none").Get(f.ctx) // The node enables authentication just after its start.
-	}
+	f.node.Run(t, "cluster", "set", longGrace, "--token-file", admin)
 	return f
 }
 

@@ -51,6 +51,7 @@ func (w *Worker) sessions(application *wharfv1.Application) (configs []session.C
 		Timeout: c.JobTimeout, MaxInFlightBytes: c.MaxInFlightBytes, StopWhenEnded: c.StopWhenEnded,
 		Application: application, Noticed: &sync.Map{},
 		Welcomed: &atomic.Bool{}, Drain: w.draining.Done(), Abort: w.aborted.Done(),
+		HandlerWait: w.handlerWait, ReleaseWait: w.releaseWait,
 	}
 	kinds, batched := map[string][]string{}, map[string]bool{}
 	for _, h := range w.handlers {

@@ -78,6 +78,7 @@ func TestStoppingGivesUpOnAHandlerThatIgnoresItsContext(t *testing.T) {
 	}
 	f := setup(t, Config{})
 	w, started := f.worker(WorkerConfig{}), make(chan struct{})
+	w.handlerWait = handlerWait
 	Handle(w, f.queue, func(context.Context, *Job[any]) error { close(started); <-t.Context().Done(); return nil })
 	job := f.submit(nil)
 	f.start(w)

@@ -15,7 +15,11 @@ import (
 	"wharf.example/wharf/internal/session"
 )
 
-const defaultDrainTimeout = 5 * time.Minute
+const (
+	defaultDrainTimeout = 5 * time.Minute
+	handlerWait         = 5 * time.Second
+	releaseWait         = 2 * time.Second
+)
 
 // ErrStopped means that a stopping worker did not wait for all of its jobs. It is the [context.Cause] of their handlers.
 var ErrStopped = session.ErrStopped
@@ -64,6 +68,8 @@ type Worker struct {
 	submitMiddleware []SubmitMiddleware
 	problems         problems
 
+	handlerWait, releaseWait time.Duration // See session.Config.
+
 	draining, aborted context.Context
 	drain, abort      context.CancelFunc
 	stopped           chan struct{}
@@ -83,6 +89,7 @@ func NewWorker(client *Client, config WorkerConfig) *Worker {
 	config.DrainTimeout = cmp.Or(config.DrainTimeout, defaultDrainTimeout)
 	config.Logger = cmp.Or(config.Logger, slog.Default())
 	w := &Worker{client: client, config: config, tracer: newTracer(nil), stopped: make(chan struct{}), handlers: map[route]*handler{}}
+	w.handlerWait, w.releaseWait = handlerWait, releaseWait
 	w.problems.seen = map[[2]string]bool{}
 	if client != nil {
 		w.tracer, w.submitMiddleware = client.tracer, client.config.Middleware

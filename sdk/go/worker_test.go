@@ -275,7 +275,7 @@ func TestAHandlerThatIgnoresJobTimeoutIsLoggedAndKeepsItsJob(t *testing.T) {
 
 func TestMaxRunEndsTheAttemptOfAHandlerThatIgnoresJobTimeout(t *testing.T) {
 	f := setup(t, Config{})
-	f.node.Run(t, "queue", "update", f.queue, "--lease=1s", "--max-run=1s")
+	f.node.Run(t, "queue", "update", f.queue, "--lease=10m", "--max-run=1s")
 	w := f.worker(WorkerConfig{JobTimeout: time.Millisecond})
 	Handle(w, f.queue, func(context.Context, *Job[any]) error { <-t.Context().Done(); return nil })
 	f.start(w)

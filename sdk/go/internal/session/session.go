@@ -26,8 +26,6 @@ const (
 	// MaxCredit is the number of packages that a session can hold.
 	MaxCredit = 1000
 
-	handlerWait  = 5 * time.Second // For the handlers that abort has interrupted.
-	releaseWait  = 2 * time.Second // After that, for the cluster to confirm the releases.
 	warnInterval = 30 * time.Second
 )
 
@@ -63,6 +61,9 @@ type Config struct {
 	Welcomed *atomic.Bool
 	// Drain and Abort are closed to stop the session, with or without waiting for its handlers.
 	Drain, Abort <-chan struct{}
+	// After Abort, the session waits HandlerWait for the interrupted handlers, and then ReleaseWait for the cluster to
+	// confirm the releases.
+	HandlerWait, ReleaseWait time.Duration
 }
 
 type session struct {
@@ -203,7 +204,7 @@ func (s *session) abort(cause error) {
 func (s *session) releaseIdle() {
 	s.waiting, s.halves = nil, nil
 	for _, l := range s.leases {
-		if _, runs := s.calls[l.call]; !runs || s.abortedFor(handlerWait) {
+		if _, runs := s.calls[l.call]; !runs || s.abortedFor(s.HandlerWait) {
 			s.settle(l, attempt.Outcome{})
 		}
 	}
@@ -215,9 +216,9 @@ func (s *session) abortedFor(wait time.Duration) bool {
 
 func (s *session) finished() bool {
 	switch {
-	case s.abortedFor(handlerWait + releaseWait):
+	case s.abortedFor(s.HandlerWait + s.ReleaseWait):
 		return true
-	case !s.draining || len(s.calls) > 0 && !s.abortedFor(handlerWait):
+	case !s.draining || len(s.calls) > 0 && !s.abortedFor(s.HandlerWait):
 		return false
 	case s.cutOff && len(s.leases) > 0: // The cluster requeues them.
 		s.warn("cut off from the cluster; stopping with jobs that may run again", "jobs", len(s.leases))

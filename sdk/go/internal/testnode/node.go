@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -17,7 +18,7 @@ type Node struct {
 }
 
 // Launch starts a new node on free loopback ports, with further flags for `wharf serve`.
-// It waits until the node leads.
+// It waits until the node leads and, with --admin-token-file, requires authentication.
 func Launch(directory string, flags ...string) (*Node, error) {
 	binary, err := exec.LookPath(cmp.Or(os.Getenv("WHARF_BIN"), "wharf"))
 	if err != nil {
@@ -28,13 +29,17 @@ func Launch(directory string, flags ...string) (*Node, error) {
 		"--listen-client=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--listen-admin=127.0.0.1:0",
 	}, flags...)...)
 	command.Env = append(Environ(), "WHARF_STANDALONE=true")
+	ready := "leading"
+	if slices.ContainsFunc(flags, func(flag string) bool { return strings.HasPrefix(flag, "--admin-token-file") }) {
+		ready = "authentication is enabled"
+	}
 	var node Node
 	node.Process, err = Spawn(command, os.Kill, func(line string) bool {
 		var event struct{ Message, Client string }
 		if json.Unmarshal([]byte(line), &event) == nil && event.Message == "starting" {
 			node.Addr = event.Client
 		}
-		return event.Message == "leading"
+		return event.Message == ready || strings.HasPrefix(event.Message, ready+",")
 	})
 	if err != nil {
 		return nil, err
