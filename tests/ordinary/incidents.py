@@ -38,22 +38,18 @@ def hung_job(shop: Shop) -> None:
 
 @incident
 def crashing_job(shop: Shop) -> None:
-    """A job kills each worker that runs one of its steps, up to five times. A supervisor restarts the worker."""
+    """A job kills the worker in one of its steps, up to three times. A supervisor restarts the worker."""
     worker = shop.open()
-    call = shop.provider.hold("pack")
+    calls = [shop.provider.hold("pack") for _ in range(3)]
     shop.submit("order", "order")
-    crashes = 0
-    while crashes < 5:
+    for call in calls:
         until(lambda call=call: call.arrived.is_set() or not shop.advance(), "the order to run or to end")
         if not call.arrived.is_set():
             break
+        pause(3)  # The cluster blames a job only if the worker has lived to confirm its receipt.
         shop.kill(worker)
-        crashes += 1
         call.release()
-        if crashes < 5:
-            call = shop.provider.hold("pack")
         worker = shop.start_worker()
-    shop.note("crashes", crashes)
 
     shop.submit("receipt", "receipt")
     shop.settle()
@@ -61,23 +57,8 @@ def crashing_job(shop: Shop) -> None:
 
 
 @incident
-def cancel_running_job(shop: Shop) -> None:
-    """A customer cancels a long job whose step checks for that."""
-    shop.open()
-    shop.provider.keep_pending("render", "export")
-    shop.submit("export", "export")
-    until(lambda: shop.provider.callers("render"), "the export to start")
-    shop.cancel("export")
-    shop.note("the step stops", happens(lambda: shop.provider.callers("abort")))
-
-    shop.provider.recover()
-    shop.settle()
-    shop.observe("at the end")
-
-
-@incident
-def cancel_waiting_jobs(shop: Shop) -> None:
-    """Support cancels a dead job, and jobs that wait for a retry, a child and a timer."""
+def cancel(shop: Shop) -> None:
+    """Support cancels a dead job, jobs that wait for a retry, a child and a timer, and then one that is running."""
     shop.open()
     shop.provider.fail("ship")
     shop.submit("order", "dead-order")
@@ -87,13 +68,21 @@ def cancel_waiting_jobs(shop: Shop) -> None:
     shop.submit("order", "waiting-order")
     shop.submit("booking", "booking")
     shop.settle()
-    shop.observe("before")
+    shop.observe("at first")
 
     shop.provider.recover()
     for job in ("dead-order", "retrying-order", "waiting-order", "booking"):
         shop.cancel(job)
     shop.settle(skip=ALL_RETRIES)
-    shop.observe("after")
+
+    shop.provider.keep_pending("render", "export")
+    shop.submit("export", "export")
+    until(lambda: shop.provider.callers("render"), "the export to start")
+    shop.cancel("export")
+    shop.note("the running step stops", happens(lambda: shop.provider.callers("abort")))
+    shop.provider.recover()
+    shop.settle()
+    shop.observe("at the end")
 
 
 @incident
@@ -172,30 +161,20 @@ def deploy_schedule(shop: Shop) -> None:
 
 
 @incident
-def failing_occurrence(shop: Shop) -> None:
-    """One occurrence of a periodic job always fails."""
+def failing_jobs(shop: Shop) -> None:
+    """Jobs always fail: an occurrence of a schedule, the first of a group, and one whose unique key is needed again."""
     call = shop.provider.hold("report")
     shop.open(report="report")
     shop.await_call(call)
-    shop.names[call.job] = "the failing occurrence"
-    shop.provider.fail("report", call.job)
+    shop.names[call.job] = "occurrence"
+    for action, job in (("report", call.job), ("send", "first-in-group"), ("send", "misspelled")):
+        shop.provider.fail(action, job)
     call.release()
-    shop.settle()
-    runs = len(shop.provider.callers("report"))
-    shop.note("later occurrences run", happens(lambda: len(shop.provider.callers("report")) > runs))
-    shop.observe("after four minutes")
-
-
-@incident
-def failing_jobs(shop: Shop) -> None:
-    """Two jobs always fail. One holds a unique key, which a corrected job then uses, and one is first in its group."""
-    shop.open()
-    shop.provider.fail("send", "misspelled")
-    shop.provider.fail("send", "first-in-group")
-    shop.submit("receipt", "misspelled", key="ann")
     shop.submit("receipt", "first-in-group", group="bob")
     shop.submit("receipt", "second-in-group", group="bob")
+    shop.submit("receipt", "misspelled", key="ann")
     shop.settle()
+    shop.note("later occurrences run", happens(lambda: set(shop.provider.callers("report")) != {call.job}))
     shop.observe("after four minutes")
 
     shop.submit("receipt", "corrected", key="ann")

@@ -5,6 +5,7 @@ The harness reads the node through the HTTP API, so it depends on the SDK of nei
 
 import base64
 import json
+import re
 import urllib.error
 import urllib.request
 from collections import Counter
@@ -24,6 +25,7 @@ PAGER = "pager"
 ALERTS = ("package-died", "worker-lost")
 HOST_CHECKS = ("backup", "clocks", "disk", "fsync", "memory", "quorum")
 """The checks of `wharf doctor` that describe the machine or the single node, and not the application."""
+NO_ANSWER = re.compile("cannot list|does not answer")
 
 
 class Node(Nodes):
@@ -97,7 +99,14 @@ class Node(Nodes):
 
     def doctor(self) -> set[str]:
         """The level and check of each problem. The messages are left out, because they name processes and times."""
-        findings = json.loads(self.attempt("doctor", "-o", "json").stdout)
+        findings: list[dict[str, str]] = []
+
+        def has_read_the_node() -> bool:
+            """`doctor` gives each request five seconds, and reports a slower node instead of its queues."""
+            findings[:] = json.loads(self.attempt("doctor", "-o", "json").stdout or "[]")
+            return bool(findings) and not any(NO_ANSWER.search(each["message"]) for each in findings)
+
+        until(has_read_the_node, "doctor to read the node")
         problems = [each for each in findings if each["level"] != "ok" and each["check"] not in HOST_CHECKS]
         return {f"{each['level']} of {each['check']}" for each in problems if PAGER not in each["message"]}
 

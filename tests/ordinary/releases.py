@@ -27,7 +27,8 @@ class Release:
 @dataclass(frozen=True)
 class Application:
     worker: Command
-    producer: Command
+    producer: Command = ()
+    """Reads commands from its standard input. Without one, the worker does that."""
     scheduler: Command = ()
     """A separate process for periodic jobs, if the team would run one."""
     slots: int = 1
@@ -63,8 +64,7 @@ def java(release: Release) -> Application:
     options = ["-Xlint:all,-classfile,-path", "-Werror", "-parameters", "-cp", libraries, "-d", classes]
     subprocess.run(["javac", *options, HERE / "applications/java/Shop.java"], check=True)
     # These JVMs are too short-lived to gain from the optimizing compiler.
-    command = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{classes}:{libraries}", "Shop"]
-    return Application([*command, "worker"], [*command, "producer"])
+    return Application(["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{classes}:{libraries}", "Shop"])
 
 
 APPLICATIONS: dict[str, Callable[[Release], Application]] = {

@@ -70,6 +70,8 @@ class Shop(ExitStack):
             others = self.node.sessions("ATTACHED")
             worker = self._spawn("worker", self.application.worker, release, report)
             until(has_connected, "the worker to connect")
+        if not self.application.producer:
+            self._producer = worker
         return worker
 
     def start_scheduler(self, release: str, report: str) -> None:
@@ -90,13 +92,14 @@ class Shop(ExitStack):
         env |= {"PROVIDER": f"{self.provider.url}/{release}", "PYTHONPATH": str(PYTHON_SOURCES), "C_FORCE_ROOT": "1"}
         if report:
             env["REPORT"] = report
+        is_producer = role == "producer" or not self.application.producer
         with (self._directory / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
                 [str(argument).replace("WORKER@", f"{name}@") for argument in command],
                 env=env,
                 cwd=self._directory,
                 stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE if role == "producer" else log,
+                stdout=subprocess.PIPE if is_producer else log,
                 stderr=log,
                 bufsize=0,
                 start_new_session=True,

@@ -16,7 +16,7 @@ import java.time.LocalDateTime;
 import java.util.Map;
 import java.util.UUID;
 
-/** The shop in Java. */
+/** The shop in Java. One process both submits and runs jobs, as a Spring service does. */
 public final class Shop {
     private static final LocalDateTime ISSUED = LocalDateTime.parse("2027-01-04T09:30:15.123456");
     private static final ObjectMapper JSON = new ObjectMapper();
@@ -112,7 +112,7 @@ public final class Shop {
         return (job, _) -> post(action, job.job());
     }
 
-    static void work(WharfClient client) {
+    static void startWorker(WharfClient client) {
         client.ensureQueue("shop");
         var timeLimit = HandlerOptions.defaults().timeout(Duration.ofSeconds(20));
         Worker.Builder builder = client.newWorker()
@@ -135,7 +135,6 @@ public final class Shop {
         }
         Worker worker = builder.start();
         Runtime.getRuntime().addShutdownHook(new Thread(worker::close));
-        worker.termination().join();
     }
 
     static String execute(WharfClient client, Command command) {
@@ -164,12 +163,9 @@ public final class Shop {
         }
     }
 
-    public static void main(String[] arguments) throws IOException {
+    public static void main() throws IOException {
         WharfClient client = WharfClient.create();
-        if (arguments[0].equals("producer")) {
-            produce(client);
-        } else {
-            work(client);
-        }
+        startWorker(client);
+        produce(client);
     }
 }
