@@ -9,6 +9,11 @@ from cluster import STEADY_LEADER
 from proxy import Proxy
 from test_addresses import carries_submits
 
+HOLD = 10
+"""Seconds for which a node without a leader holds a call. A client may replace the connection after `NO_LEADER`."""
+SLOW_HANDSHAKE = 12
+"""More seconds than a client allows its first handshake."""
+
 
 def delay(link, seconds):
     """Also forgets the connections of the commands that have set up the cluster."""
@@ -36,6 +41,31 @@ def test_a_failover_takes_one_handshake_per_node(connect, new_cluster, gate, fau
     package = cluster.client.wait("jobs", "a", timeout=SOON)
     assert (package.state, package.attempts, worker.ids("started")) == ("COMPLETED", 1, ["a"])
     assert max(link.connections for link in survivors) == 1
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+@pytest.mark.full
+def test_a_slow_election_takes_one_handshake_per_node(connect, new_cluster, gate, through):
+    cluster = new_cluster(3, peer_links=True, config=STEADY_LEADER)
+    cluster.run("cluster", "set", "--failover-grace", "60s")
+    connect(cluster, cluster.direct[1]).submit("jobs", "a", gate=gate)
+    survivors = [cluster.links[2], cluster.links[3]]
+    for link in survivors:
+        delay(link, 0)
+    cluster.links[1].down = through == "follower"
+    worker = connect(cluster).work("jobs")
+    worker.expect("started", "a")
+    began = time.monotonic()
+    cluster.cut_off.add(2)
+    cluster.kill(1)
+    until(lambda: all(link.connections for link in survivors), "the worker to ask both survivors")
+    time.sleep(5)  # Longer than the first attempt to resume the session waits.
+    connections, allowed = max(link.connections for link in survivors), 1 + (time.monotonic() - began) // HOLD
+    assert connections <= allowed
+    cluster.cut_off.clear()
+    gate.open()
+    package = cluster.client.wait("jobs", "a", timeout=SOON)
+    assert (package.state, package.attempts, worker.ids("started")) == ("COMPLETED", 1, ["a"])
 
 
 @pytest.mark.full
@@ -73,6 +103,16 @@ def test_a_handshake_that_never_finishes_is_replaced_within_the_failover_grace(c
     until(lambda: link.connections, "the first connection")
     link.handshake = 0
     submitting.result(SOON)
+
+
+@pytest.mark.parametrize("secure", [True, False])
+@pytest.mark.full
+def test_the_limit_for_a_handshake_grows_until_a_worker_connects(connect, new_cluster, secure):
+    cluster = new_cluster(secure=secure)
+    connect(cluster, cluster.direct[1]).submit("jobs", "a")
+    delay(cluster.links[1], SLOW_HANDSHAKE)
+    connect(cluster).work("jobs")
+    assert cluster.client.wait("jobs", "a", timeout=2 * SOON).state == "COMPLETED"
 
 
 @pytest.mark.needs("slow_welcome")
