@@ -202,7 +202,7 @@ public final class Exchange<Q, R> {
     /** Sends later calls to another node. The leader's address can be empty. */
     public void redirect(String leader) {
         synchronized (connection) {
-            connection.nodes.leave(link.main);
+            connection.nodes.passOver(link.main);
             connection.nodes.setHint(leader);
         }
     }
@@ -244,7 +244,13 @@ public final class Exchange<Q, R> {
         if (error.callerGaveUp() || error.is("VERSION_TOO_LOW", "CREDENTIALS_CHANGED")) {
             return error;
         }
-        if (error.fromProxy() || error.hasCode(Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)) {
+        // A node holds calls during an election. If the link is broken instead, the other seeds serve until a probe
+        // shows that.
+        if (error.is("NO_LEADER", "OUTCOME_UNKNOWN")
+                || (error.hasCode(Code.DEADLINE_EXCEEDED)
+                        && connection.settings.seeds().size() > 1)) {
+            connection.nodes.passOver(link.main);
+        } else if (error.fromProxy() || error.hasCode(Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)) {
             connection.nodes.leave(link.main);
         }
         if (error.hasCode(Code.UNAUTHENTICATED)) {

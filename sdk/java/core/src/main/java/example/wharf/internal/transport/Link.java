@@ -16,7 +16,8 @@ import java.util.function.Consumer;
 
 /** One HTTP/2 connection. Every method needs the connection's monitor. */
 final class Link {
-    private static final long HANDSHAKE_LIMIT_MS = 10_000;
+    /** To open a socket, and at first also to finish the handshake. */
+    static final long CONNECT_LIMIT_MS = 10_000;
     /** After this long without a due response, the other nodes are asked who leads. */
     private static final long OVERDUE_MS = 500;
     /** For a link on which no response is due. */
@@ -42,10 +43,15 @@ final class Link {
     /** It is not a seed, so every request names the expected cluster. */
     final boolean hinted;
 
+    /** The time limit for connecting, once the node has accepted the socket. */
+    final long handshakeLimitMs;
+
     final Set<Exchange<?, ?>> exchanges = new HashSet<>();
     final AtomicLong received = new AtomicLong();
     /** It may get the token. */
     boolean trusted;
+    /** It is a seed, and its node alone advertises that address. */
+    boolean direct;
     /** It closes once its exchanges have ended. */
     boolean retired;
     /** It carries only large completions, and stays open as long as its main link. */
@@ -55,6 +61,8 @@ final class Link {
 
     private List<Consumer<Answer>> probers;
     private long quietMs;
+    /** The node has accepted the latest socket. A network thread sets it. */
+    private volatile boolean accepted;
 
     Link(Connection connection, String address, Link main) {
         this.connection = connection;
@@ -63,10 +71,11 @@ final class Link {
         this.identity = connection.nodes.identity;
         this.trusted = connection.settings.seeds().contains(address);
         this.hinted = !trusted;
+        this.handshakeLimitMs = main == null ? connection.nodes.handshakeLimitMs(address) : main.handshakeLimitMs;
         ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(
                 "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), identity.credentials);
         if (builder.getClass().getName().equals(EventLoops.BUILDER)) {
-            connection.eventLoops().applyTo(builder);
+            connection.eventLoops().applyTo(builder, isAccepted -> accepted = isAccepted);
         }
         this.channel = builder.directExecutor()
                 .disableRetry()
@@ -143,7 +152,10 @@ final class Link {
             if (exchange.sent) {
                 exchange.stalledMs = progressed || !exchange.isDue() ? 0 : exchange.stalledMs + Limits.TICK_MS;
                 checkStall(exchange, uploadMs);
-            } else if ((exchange.connectingMs += Limits.TICK_MS) > HANDSHAKE_LIMIT_MS) {
+            } else if ((exchange.connectingMs += Limits.TICK_MS) > (accepted ? handshakeLimitMs : CONNECT_LIMIT_MS)) {
+                if (accepted) {
+                    connection.nodes.handshakeTimedOut(this);
+                }
                 exchange.abort(
                         RpcException.of(Code.UNAVAILABLE, "UNREACHABLE", address + " did not accept the connection"));
             }

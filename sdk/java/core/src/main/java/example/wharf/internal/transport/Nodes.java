@@ -20,6 +20,7 @@ final class Nodes {
     private static final long RELOAD_MS = 1000;
     private static final long FIRST_HINT_PAUSE_MS = 1000;
     private static final long LONGEST_HINT_PAUSE_MS = 30_000;
+    private static final long LONGEST_HANDSHAKE_MS = 40_000;
 
     Identity identity;
     String cluster = "";
@@ -29,6 +30,8 @@ final class Nodes {
     private final List<String> seeds;
     /** The main link of each address, unless it is retired. */
     private final Map<String, Link> byAddress = new HashMap<>();
+    /** For each address that has not answered since a handshake timed out. */
+    private final Map<String, Long> handshakeLimitsMs = new HashMap<>();
 
     private final List<Link> open = new ArrayList<>();
     private Deadline reloadAt = Deadline.after(RELOAD_MS, MILLISECONDS);
@@ -90,10 +93,23 @@ final class Nodes {
         return link;
     }
 
+    long handshakeLimitMs(String address) {
+        return handshakeLimitsMs.getOrDefault(address, Link.CONNECT_LIMIT_MS);
+    }
+
+    /** Doubles the limit for the address's next link. */
+    void handshakeTimedOut(Link link) {
+        handshakeLimitsMs.put(link.address, Math.min(2 * link.handshakeLimitMs, LONGEST_HANDSHAKE_MS));
+    }
+
     /** Acts on a node's answer to a probe. */
     void probed(Link link, Answer answer) {
+        if (!link.retired && (answer.status() != null || answer.rejects())) {
+            handshakeLimitsMs.remove(link.address);
+        }
+        link.direct = !link.hinted && answer.isDirect();
         if (!answer.serves()) {
-            leave(link); // The node may be cut off, and its address may lead to another one next time.
+            passOver(link);
         } else if (current == null && link.trusted && !link.retired) {
             adopt(link);
         }
@@ -122,10 +138,22 @@ final class Nodes {
 
     /** Gives up on a link, so that the next call tries another node first. */
     void leave(Link link) {
+        passOver(link);
+        retire(link);
+    }
+
+    /**
+     * Makes the next call try another node first, because this one cannot serve it now. The link is replaced only if its
+     * address can lead to another node.
+     */
+    void passOver(Link link) {
         if (link == current) {
+            current = null;
             cursor = seeds.indexOf(link.address) + 1;
         }
-        retire(link);
+        if (!link.direct) {
+            retire(link);
+        }
     }
 
     private void retire(Link link) {
@@ -187,7 +215,7 @@ final class Nodes {
         link.probe(answer -> {
             if (hint.equals(link.address)) {
                 checkingHint = false;
-                if ((link.trusted || answer.isFrom(cluster)) && !link.retired) {
+                if ((link.trusted || answer.isFrom(cluster)) && answer.serves() && !link.retired) {
                     hintPauseMs = 0;
                     link.trusted = true;
                     adopt(link);

@@ -75,7 +75,7 @@ final class Search {
 
     /**
      * Ends a search that has found no leader. A node that has answered holds calls until an election ends. Without one,
-     * calls go to a proxy that rejects the client, so that they report why.
+     * calls go to a proxy that rejects the client, so that they report why, unless an address may still answer.
      */
     private void conclude() {
         List<Answer> seeds = answers.stream()
@@ -83,7 +83,7 @@ final class Search {
                 .toList();
         Optional<Answer> usable = Stream.concat(
                         seeds.stream().filter(Answer::isLeaderless),
-                        seeds.stream().filter(Answer::rejects))
+                        seeds.stream().filter(answer -> answer.rejects() && answers.size() == addresses.size()))
                 .findFirst();
         if (usable.isPresent()) {
             connection.nodes.adopt(connection.nodes.linkTo(usable.get().address()));
