@@ -17,7 +17,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Runs the commands of docs/guides/java.md outside the checkout. They install the committed HEAD from a git URL. */
+/** Runs the example of docs/guides/java.md. `check --full` has run the guide's installation, and this is its clone. */
 @Tag("full")
 @ExtendWith(WharfExtension.class)
 class GuideTest {
@@ -38,16 +38,13 @@ class GuideTest {
                 .redirectErrorStream(true)
                 .redirectOutput(log.toFile());
         shell.environment().keySet().removeIf(name -> name.startsWith("WHARF_"));
-        shell.environment().put("WHARF_REPOSITORY", "file://" + ROOT);
         shell.environment().put("WHARF_ADDR", node.addr());
         shell.environment()
                 .merge(
                         "PATH",
                         Path.of(System.getenv("WHARF_BIN")).getParent().toString(),
                         (path, own) -> own + ":" + path);
-        assertThat(shell.command("bash", "-ec", blocks.get(0)).start().waitFor())
-                .as(Files.readString(log))
-                .isZero();
+        Files.createSymbolicLink(directory.resolve("wharf"), ROOT);
 
         for (String version : List.of("3.5.16", "4.2.1")) {
             String commands = blocks.get(1)

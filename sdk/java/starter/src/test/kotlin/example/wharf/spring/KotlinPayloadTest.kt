@@ -12,6 +12,7 @@ import example.wharf.WharfClient
 import example.wharf.testing.HandlerRunner
 import org.assertj.core.api.Assertions.assertThat
 import org.assertj.core.api.Assertions.assertThatThrownBy
+import org.junit.jupiter.api.Tag
 import org.junit.jupiter.api.Test
 import java.lang.reflect.Type
 import java.time.Instant
@@ -19,6 +20,7 @@ import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
 
 /** Kotlin's module is on the class path. The oracle is a mapper without it, with which queued jobs were written. */
+@Tag("full")
 class KotlinPayloadTest {
     @JvmInline
     value class UserId(val value: Long)

@@ -14,10 +14,12 @@ import example.wharf.testing.WharfExtension
 import example.wharf.testing.WharfNode
 import org.assertj.core.api.Assertions.assertThat
 import org.assertj.core.api.Assertions.assertThatThrownBy
+import org.junit.jupiter.api.Tag
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.extension.ExtendWith
 import java.io.IOException
 
+@Tag("full")
 @ExtendWith(WharfExtension::class)
 class KotlinTest {
     @JobKind("purge")

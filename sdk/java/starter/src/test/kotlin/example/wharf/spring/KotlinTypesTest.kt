@@ -9,6 +9,7 @@ import example.wharf.testing.HandlerRunner
 import example.wharf.testing.WharfExtension
 import example.wharf.testing.WharfNode
 import org.assertj.core.api.Assertions.assertThat
+import org.junit.jupiter.api.Tag
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.extension.ExtendWith
 import java.math.BigDecimal
@@ -19,6 +20,7 @@ import java.time.ZonedDateTime
 import java.util.UUID
 
 /** Kotlin's everyday types arrive equal as a payload, a step's result and a job's result. */
+@Tag("full")
 @ExtendWith(WharfExtension::class)
 class KotlinTypesTest {
     data class Defaults(val days: Long = 30, val percent: Int = 100, val note: String = "$days days")
