@@ -48,6 +48,9 @@ import org.slf4j.LoggerFactory;
 public final class Worker implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(Worker.class);
 
+    /** Tests extend it, so that they do not depend on the machine's speed. */
+    volatile Duration handlerWait = Supervisor.HANDLER_WAIT;
+
     private final List<Supervisor> sessions;
     private final Duration drainTimeout;
     private final AtomicInteger running;
@@ -130,9 +133,13 @@ public final class Worker implements AutoCloseable {
                 .orTimeout(NANOSECONDS.convert(drainTimeout), NANOSECONDS)
                 .whenComplete((nothing, error) -> {
                     if (error instanceof TimeoutException) {
-                        sessions.forEach(Supervisor::requestAbort);
+                        abort();
                     }
                 });
+    }
+
+    private void abort() {
+        sessions.forEach(session -> session.requestAbort(handlerWait));
     }
 
     /** Drains the worker and waits for it, so a handler must not call it. An interruption cuts the drain timeout short. */
@@ -143,7 +150,7 @@ public final class Worker implements AutoCloseable {
         try {
             stopped.get();
         } catch (InterruptedException e) {
-            sessions.forEach(Supervisor::requestAbort);
+            abort();
             stopped.join();
             Thread.currentThread().interrupt();
         } catch (ExecutionException e) {

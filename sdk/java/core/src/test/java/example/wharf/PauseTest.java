@@ -28,6 +28,7 @@ class PauseTest {
     void aLongPauseRepeatsNoJob(WharfNode node, @TempDir Path directory) throws Exception {
         Path gate = directory.resolve("gate");
         Path events = directory.resolve("events");
+        node.run("queue", "create", "jobs", "--lease=10m");
         JobHandle job = node.client()
                 .submit(NewJob.of("jobs", Map.of("seconds", 0, "gate", gate.toString(), "follow_up", ""))
                         .kind("order"));

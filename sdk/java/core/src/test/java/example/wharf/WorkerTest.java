@@ -162,6 +162,9 @@ class WorkerTest {
                             .getLastFailure()
                             .getCode())
                     .isEqualTo("timeout");
+        }
+        try (Worker untimed =
+                client.newWorker().consume(queue, String.class, handler).start()) {
             assertThat(client.submit(NewJob.of(queue, "crash").maxAttempts(1))
                             .await()
                             .getLastFailure()
@@ -185,6 +188,7 @@ class WorkerTest {
                     throw new InterruptedException();
                 })
                 .start();
+        worker.handlerWait = Duration.ofMinutes(2);
         JobHandle job = client.submit(queue, null);
         started.await();
         worker.close();

@@ -4,6 +4,12 @@ import static example.wharf.support.Conditions.until;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.google.protobuf.Any;
+import com.google.protobuf.Duration;
+import com.google.rpc.Code;
+import com.google.rpc.ErrorInfo;
+import com.google.rpc.RetryInfo;
+import com.google.rpc.Status;
 import com.zaxxer.hikari.HikariDataSource;
 import example.wharf.JobHandle;
 import example.wharf.NewJob;
@@ -12,10 +18,18 @@ import example.wharf.outbox.Outbox;
 import example.wharf.support.Database;
 import example.wharf.testing.WharfExtension;
 import example.wharf.testing.WharfNode;
+import example.wharf.v1.PackageServiceGrpc;
 import example.wharf.v1.State;
+import example.wharf.v1.SubmitRequest;
+import example.wharf.v1.SubmitResponse;
+import io.grpc.Server;
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.protobuf.StatusProto;
+import io.grpc.stub.StreamObserver;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.io.IOException;
+import java.net.InetSocketAddress;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
@@ -182,11 +196,44 @@ class OutboxTest {
             transaction.setReadOnly(readOnly);
             transaction.executeWithoutResult(status -> context.publishEvent(job("a")));
             assertThat(rows()).containsExactly("a", "b", "c");
-            assertThatThrownBy(() -> context.getBean(Wharf.class).enqueue(job("outside")))
-                    .as("its caller sees the exception")
-                    .hasMessageContaining("UNREACHABLE");
             assertThat(new Outbox(node.client(), "shop").flush(context.getBean(DataSource.class)))
                     .isEqualTo(3);
+        }
+    }
+
+    /** Starts a node that refuses every submit for longer than a client waits, so the client gives up at once. */
+    private static Server leaderless() throws IOException {
+        Status refusal = Status.newBuilder()
+                .setCode(Code.UNAVAILABLE_VALUE)
+                .addDetails(Any.pack(ErrorInfo.newBuilder()
+                        .setDomain("wharf")
+                        .setReason("NO_LEADER")
+                        .build()))
+                .addDetails(Any.pack(RetryInfo.newBuilder()
+                        .setRetryDelay(Duration.newBuilder().setSeconds(3600))
+                        .build()))
+                .build();
+        return NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+                .addService(new PackageServiceGrpc.PackageServiceImplBase() {
+                    @Override
+                    public void submit(SubmitRequest request, StreamObserver<SubmitResponse> response) {
+                        response.onError(StatusProto.toStatusRuntimeException(refusal));
+                    }
+                })
+                .build()
+                .start();
+    }
+
+    @Test
+    void outsideATransactionTheCallerSeesAnOutage() throws Exception {
+        Server down = leaderless();
+        try (var context = run("127.0.0.1:" + down.getPort(), List.of(Storage.class), "wharf.outbox.relay=false")) {
+            Wharf wharf = context.getBean(Wharf.class);
+            transaction(context).executeWithoutResult(status -> wharf.enqueue(job("inside")));
+            assertThatThrownBy(() -> wharf.enqueue(job("outside"))).hasMessageContaining("NO_LEADER");
+            assertThat(rows()).containsExactly("inside");
+        } finally {
+            down.shutdownNow();
         }
     }
 

@@ -6,6 +6,7 @@ import example.wharf.internal.Attempt.Interruption;
 import example.wharf.internal.transport.Limits;
 import example.wharf.internal.transport.RpcException;
 import example.wharf.v1.Delivery;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -26,9 +27,7 @@ final class Session {
     static final long SECOND = 1000 * MS;
 
     private static final long ORIGIN = System.nanoTime() - TimeUnit.DAYS.toNanos(1);
-    /** For the handlers that an abort has interrupted. */
-    private static final long HANDLER_WAIT = 5 * SECOND;
-    /** After that, for the cluster to confirm the releases. */
+    /** After the wait for the handlers that an abort has interrupted, for the cluster to confirm the releases. */
     private static final long RELEASE_WAIT = 2 * SECOND;
 
     private static final long WARN_INTERVAL = 30 * SECOND;
@@ -51,6 +50,7 @@ final class Session {
     private final BlockingQueue<Runnable> events = new LinkedBlockingQueue<>();
     private final Map<String, Long> warnedAt = new HashMap<>();
     private long abortedAt;
+    private long handlerWait;
     private RpcException fatal;
     private volatile boolean ended;
     private volatile Error crash;
@@ -204,10 +204,13 @@ final class Session {
     }
 
     /** Interrupts the handlers. Each keeps its job until it returns, so that no other worker overlaps it. */
-    void abort(RpcException cause) {
+    void abort(RpcException cause, Duration handlerWait) {
         drain();
         fatal = fatal != null ? fatal : cause;
-        abortedAt = abortedAt != 0 ? abortedAt : now;
+        if (abortedAt == 0) {
+            abortedAt = now;
+            this.handlerWait = handlerWait.toNanos();
+        }
         dispatcher.interruptAll(fatal != null ? Interruption.LEASE_LOST : Interruption.STOPPED);
     }
 
@@ -216,7 +219,7 @@ final class Session {
     }
 
     private void releaseIdle() {
-        if (abortedFor(HANDLER_WAIT)) {
+        if (abortedFor(handlerWait)) {
             leases.values().forEach(settlements::release);
         }
     }
@@ -226,10 +229,10 @@ final class Session {
     }
 
     private boolean isFinished() {
-        if (abortedFor(HANDLER_WAIT + RELEASE_WAIT)) {
+        if (abortedFor(handlerWait + RELEASE_WAIT)) {
             return true;
         }
-        if (!draining || (!dispatcher.running.isEmpty() && !abortedFor(HANDLER_WAIT))) {
+        if (!draining || (!dispatcher.running.isEmpty() && !abortedFor(handlerWait))) {
             return false;
         }
         if (stream.isCutOff() && !leases.isEmpty()) {

@@ -13,6 +13,9 @@ import java.util.concurrent.TimeUnit;
  * session as a worker that has crashed. The sessions share their threads, so old handlers still count for the concurrency.
  */
 public final class Supervisor {
+    /** For the handlers that an abort has interrupted. */
+    public static final Duration HANDLER_WAIT = Duration.ofSeconds(5);
+
     private final SessionConfig config;
     private final ThreadPoolExecutor handlers;
     private volatile Session session;
@@ -63,10 +66,10 @@ public final class Supervisor {
         session.post(session::drain);
     }
 
-    /** After a drain, also interrupts the handlers. Any thread may call it. */
-    public void requestAbort() {
+    /** After a drain, also interrupts the handlers, and waits this long for them. Any thread may call it. */
+    public void requestAbort(Duration handlerWait) {
         Session last = session;
-        last.post(() -> last.abort(null));
+        last.post(() -> last.abort(null, handlerWait));
     }
 
     /** Returns how long the session has been stuck, if it is. Any thread may call it. */

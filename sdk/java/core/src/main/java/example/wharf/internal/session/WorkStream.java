@@ -225,7 +225,7 @@ final class WorkStream {
                 return; // The other queues need not wait.
             }
         } else if (isFatal(error)) {
-            session.abort(error);
+            session.abort(error, Supervisor.HANDLER_WAIT);
         } else if (session.now - session.liveness.contactAt > QUIET_OUTAGE) {
             session.warn("waiting for the cluster", error.detail());
         } else {
