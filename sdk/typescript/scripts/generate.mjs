@@ -4,10 +4,11 @@
 // a fixed64 (a hash) is a bigint, and an enum value is its name. Message `X` gives the type `X` for what is received
 // and `XInit` for what is sent.
 
-import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import protobuf from "protobufjs";
+import { update } from "./update.mjs";
 
 const here = fileURLToPath(new URL(".", import.meta.url));
 const protos = join(here, "../../../proto");
@@ -204,5 +205,4 @@ const output = [
   ...nodes.filter((node) => node instanceof protobuf.Type).map(message),
   rpcs(nodes.filter((node) => node instanceof protobuf.Service).flatMap((service) => service.methodsArray)),
 ];
-mkdirSync(join(here, "../src/generated"), { recursive: true });
-writeFileSync(join(here, "../src/generated/proto.ts"), `${output.join("\n\n")}\n`);
+update(join(here, "../src/generated/proto.ts"), `${output.join("\n\n")}\n`);

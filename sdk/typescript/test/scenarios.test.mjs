@@ -1,5 +1,4 @@
 // Failures that concern the event loop, signals and encoding. tests/conformance has those of every client.
-// slow/install.test.mjs also runs these against the npm tarball.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";

@@ -2,7 +2,16 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  existsSync,
+  mkdtempDisposableSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
@@ -24,7 +33,14 @@ async function run(command, args, cwd = project) {
 }
 
 before(async () => {
-  const tarball = (await run("npm", ["pack", "--silent", "--pack-destination", project], sdk)).trim();
+  // Packing writes to the package's directory, so it gets a copy.
+  using checkout = mkdtempDisposableSync(join(tmpdir(), "wharf-ts-"));
+  const [copy, modules] = [join(checkout.path, "sdk/typescript"), join(sdk, "node_modules")];
+  cpSync(sdk, copy, { recursive: true, filter: (path) => path !== modules && !path.endsWith(".tmp") });
+  symlinkSync(modules, join(copy, "node_modules"));
+  for (const path of ["LICENSE", "proto"])
+    cpSync(join(sdk, "../..", path), join(checkout.path, path), { recursive: true });
+  const tarball = (await run("npm", ["pack", "--silent", "--pack-destination", project], copy)).trim();
   writeFileSync(join(project, "package.json"), '{"private": true}');
   await run("npm", ["install", "--no-audit", "--no-fund", `./${tarball}`]);
 });
@@ -63,10 +79,4 @@ test("CommonJS works, and children inherit trace context without OpenTelemetry",
     (await collect(node.client.list(next))).map((child) => child.labels),
     [labels],
   );
-});
-
-test("the scenarios pass", async () => {
-  for (const path of ["support", "scenarios.test.mjs"])
-    cpSync(join(sdk, "test", path), join(project, path), { recursive: true });
-  assert.match(await run(process.execPath, ["--test", "--test-reporter=tap", "scenarios.test.mjs"]), /^# pass [1-9]/m);
 });

@@ -1,5 +1,3 @@
-// Apart from the fixtures, which also test the installed package and therefore use only its public API.
-
 import { resolveConfig } from "../../dist/config.js";
 import { Nodes } from "../../dist/transport/nodes.js";
 import { READ, unary } from "../../dist/transport/unary.js";
