@@ -1,32 +1,47 @@
-"""Runs `wharf bench` and a typed Python task on two binaries in turns, and prints their figures with the ratios.
+"""Runs `wharf bench`, a typed Python task and a Celery worker on two releases in turns, and prints the ratios.
 
 A figure that is worse in every round, by more than the usual noise, gets a warning. The exit status stays 0.
 """
 
 import argparse
-import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from .page import ratio, spread, table
 from .program import program
-from .runner import ROOT, Json, Runner, values
+from .runner import Json, Runner, values
 from .sizing import System, take_turns
 from .throughput import parameters, rates
 
 NOISE = 1.1
 TIMEOUT_SECONDS = 1800
-LAST_RELEASE = "04f35d54"
-TASK_PROGRAM = "benches/sdk/python/run"
-TASK_SYSTEM = "Wharf, typed tasks"
-TASK_PHASES = {"submit": "`delay()` calls per second", "work": "Worker's tasks per second"}
-TASK_FIRST_RATE = 2_000
+
+
+class SdkBenchmark(NamedTuple):
+    path: str
+    system: str
+    titles: dict[str, str]
+    """The row of each phase."""
+    first_rate: float
+
+
+SDK_BENCHMARKS = {
+    "tasks": SdkBenchmark(
+        "benches/sdk/python/run",
+        "Wharf, typed tasks",
+        {"submit": "Typed `delay()` calls per second", "work": "Typed tasks per second"},
+        first_rate=2_000,
+    ),
+    "celery": SdkBenchmark(
+        "benches/sdk/celery/run-defaults",
+        "Wharf",
+        {"prefork": "Celery's tasks per second, at a round trip of 10 ms"},
+        first_rate=200,
+    ),
+}
 
 
 class Figure(NamedTuple):
@@ -78,35 +93,22 @@ def compare_bench(earlier: Runner, later: Runner, arguments: str) -> list[str]:
     return report(f"wharf bench {arguments}", later.runs, rows)
 
 
-@contextmanager
-def python_sdk(commit: str) -> Iterator[str]:
-    """Unpacks the Python SDK of a commit, and yields the directory to import it from."""
-    archive = subprocess.check_output(["git", "archive", commit, "sdk/python"], cwd=ROOT)
-    with tempfile.TemporaryDirectory() as directory:
-        subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
-        yield f"{directory}/sdk/python/src"
+def compare_sdks(earlier: Runner, later: Runner, earlier_sdk: Path, benchmark: SdkBenchmark) -> list[str]:
+    """Each binary runs with its own SDK, so that a slower SDK shows as well as a slower server."""
 
+    def select(systems: list[System], name: str) -> System:
+        return next(system for system in systems if system.name == benchmark.system)._replace(name=name)
 
-def typed_task(systems: list[System], name: str) -> System:
-    return next(system for system in systems if system.name == TASK_SYSTEM)._replace(name=name)
-
-
-def compare_tasks(earlier: Runner, later: Runner, commit: str) -> list[str]:
-    """The earlier binary runs with the SDK of `commit`, so that a slower SDK shows as well as a slower server."""
     phases = {}
-    with (
-        python_sdk(commit) as sdk,
-        program(earlier, TASK_PROGRAM, PYTHONPATH=sdk) as old,
-        program(later, TASK_PROGRAM) as new,
-    ):
-        for phase, title in TASK_PHASES.items():
-            systems = [typed_task(old[phase], "Earlier"), typed_task(new[phase], "Later")]
-            phases[title] = take_turns(later, systems, TASK_FIRST_RATE)
+    with program(earlier, benchmark.path, PYTHONPATH=str(earlier_sdk)) as old, program(later, benchmark.path) as new:
+        for phase, title in benchmark.titles.items():
+            systems = [select(old[phase], "Earlier"), select(new[phase], "Later")]
+            phases[title] = take_turns(later, systems, benchmark.first_rate)
     rows = []
     for title, results in phases.items():
         before, after = map(rates, results.values())
         rows.append(Row(title, before, after, is_cost=False))
-    warnings = report(TASK_PROGRAM, later.runs, rows)
+    warnings = report(benchmark.path, later.runs, rows)
     print(parameters(phases), end="\n\n", flush=True)
     return warnings
 
@@ -115,23 +117,27 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("earlier", type=Path, help="the binary to compare with")
+    add("earlier_source", type=Path, help="the source tree of that binary, for its Python SDK")
     add("later", type=Path, help="the binary to measure, with this checkout's SDK")
-    add("--earlier-sdk", default=LAST_RELEASE, metavar="COMMIT", help="the earlier Python SDK (default: %(default)s)")
     add("--rounds", type=int, default=3, help="runs of each binary per table (default: %(default)s)")
-    add("--seconds", type=float, default=4, help="minimum duration of a typed task's run (default: %(default)s)")
-    add("--only", choices=("bench", "tasks"), help="measure only `wharf bench`, or only the typed task")
+    add("--seconds", type=float, default=2, help="minimum duration of an SDK's run (default: %(default)s)")
+    add("--only", choices=("bench", *SDK_BENCHMARKS), help="measure only `wharf bench`, or only one SDK's rows")
     args = parser.parse_args()
     if args.rounds < 1 or args.seconds <= 0 or args.earlier.resolve() == args.later.resolve():
         parser.error("it needs two different files, and --rounds and --seconds must be positive")
+    earlier_sdk = args.earlier_source.resolve() / "sdk/python/src"
+    if not (earlier_sdk / "wharf").is_dir():
+        parser.error(f"{args.earlier_source} is not a source tree of Wharf: it has no sdk/python/src/wharf")
     deadline = time.monotonic() + TIMEOUT_SECONDS
     earlier = Runner(
         args.earlier.resolve(), Path(), base_port=0, runs=args.rounds, seconds=args.seconds, scale=1, deadline=deadline
     )
     later = replace(earlier, wharf=args.later.resolve())
     warnings = []
-    if args.only != "tasks":
+    if args.only in (None, "bench"):
         for arguments in WORKLOADS:
             warnings += compare_bench(earlier, later, arguments)
-    if args.only != "bench":
-        warnings += compare_tasks(earlier, later, args.earlier_sdk)
+    for name, benchmark in SDK_BENCHMARKS.items():
+        if args.only in (None, name):
+            warnings += compare_sdks(earlier, later, earlier_sdk, benchmark)
     print(*warnings or ["no figure is worse in every round"], sep="\n", file=sys.stderr)

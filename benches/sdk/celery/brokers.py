@@ -108,9 +108,12 @@ class Run:
         subprocess.run(command, cwd=HERE, env=os.environ | self._env, check=True)
 
     def worker(self, pool: str) -> AbstractContextManager[Process]:
-        options = [f"--pool={pool}", f"--concurrency={POOLS[pool]}", f"--hostname={self._progress.name}"]
-        options += ["--without-gossip", "--without-mingle", "--without-heartbeat"]
-        return running([sys.executable, "-m", "celery", "-A", "application", "worker", *options], self._env)
+        quiet = ["--without-gossip", "--without-mingle", "--without-heartbeat"]
+        return self.worker_with(f"--pool={pool}", f"--concurrency={POOLS[pool]}", *quiet)
+
+    def worker_with(self, *options: str) -> AbstractContextManager[Process]:
+        command = [sys.executable, "-m", "celery", "-A", "application", "worker", f"--hostname={self._progress.name}"]
+        return running([*command, *options], self._env)
 
     def seconds(self, worker: Process) -> float:
         """Waits for the submitted tasks, and returns the time from the first to the last."""
