@@ -6,6 +6,8 @@
 //! From 46a4d3fb on, they have parked packages, mailboxes, group settings, redriven jobs and a provider.
 //! From 9ef1e450 on, they have undos, a rollback in progress, job entries and presumed claims.
 //! From 04f35d54 on, they have a family in the middle of a rollback, and a history with payloads and logs.
+//! From 20fd5e06 on, they have cancellations at each stage, declarations, the lock of Celery's beat and task values with marks, and the
+//! history has value files.
 
 use serde_json::Value;
 use wharf::cli::local::Process;
@@ -13,7 +15,7 @@ use wharf_testkit::wait;
 
 use crate::node::{Node, TIMEOUT, read_fixture};
 use crate::steps::assert_suspended_packages_resume;
-use crate::{flows, rollbacks};
+use crate::{applications, cancellations, flows, rollbacks};
 
 /// These depend on when they are read.
 const VOLATILE: &[&str] = &["oldest_ready_age", "submit_rate", "complete_rate", "fail_rate"];
@@ -165,6 +167,45 @@ async fn assert_04f35d54_opens(node: &mut Node, reads: &[Value]) -> Process {
     process
 }
 
+/// The plain cancellations have reached their deadline since the recording, which has added steps to their packages.
+fn without_bytes_of_cancelled_parents(mut read: Value) -> Value {
+    if read["args"] == "queue list" {
+        let queues = read["output"].as_array_mut().unwrap().iter_mut();
+        for queue in queues.filter(|queue| queue["name"].as_str().unwrap().ends_with("-unwanted/orders")) {
+            queue["stats"].as_object_mut().unwrap().remove("bytes");
+        }
+    }
+    read
+}
+
+/// Returns the running node.
+async fn assert_20fd5e06_opens(node: &mut Node, reads: &[Value]) -> Process {
+    node.upgrades_old_data = false;
+    let reads: Vec<_> = reads.iter().cloned().map(without_bytes_of_cancelled_parents).collect();
+    let process = assert_opens_with_tokens(node, "20fd5e06", &reads).await;
+    for half in ["snapshot", "tail"] {
+        assert_suspended_packages_resume(node, half).await;
+        flows::assert_work_continues(node, half).await;
+        flows::assert_provider_signs_in(node, "20fd5e06", half).await;
+        rollbacks::assert_families_roll_back(node, half).await;
+        cancellations::assert_families_finish(node, half).await;
+        applications::assert_workers_receive_what_was_stored(node, half).await;
+    }
+    node.run("check").await;
+    process
+}
+
+async fn assert_history_has_payloads(node: &Node) {
+    let large = (1..=5_000).map(|number| number.to_string()).collect::<Vec<_>>().join(",") + "\n";
+    for half in ["snapshot", "tail"] {
+        for (id, payload) in
+            [("small", format!("{half} größe")), ("large", large.clone()), ("dead", format!("{half} dead"))]
+        {
+            assert_eq!(node.run(&format!("history {half}-audited --id {id} --payload")).await, payload);
+        }
+    }
+}
+
 #[tokio::test]
 async fn snapshot_log_tail_and_history_are_intact() {
     let node = Node::new(1);
@@ -174,14 +215,14 @@ async fn snapshot_log_tail_and_history_are_intact() {
 
 #[tokio::test]
 async fn old_data_is_refused_unchanged_without_the_flag() {
-    for release in ["0.1.0", "7af82eb", "ce2ef09", "46a4d3fb", "9ef1e450"] {
+    for release in ["0.1.0", "7af82eb", "ce2ef09", "46a4d3fb", "9ef1e450", "04f35d54"] {
         let mut node = Node::new(40);
         node.upgrades_old_data = false;
         node.unpack(&format!("{release}/data.tar.zst"));
         let before = node.files();
         let status = node.serve().ended(TIMEOUT).await;
         assert!(status.is_some_and(|status| !status.success()), "{release}: {}", node.log());
-        assert!(node.log().contains("0.5.0") && node.log().contains("--upgrade-old-data"), "{}", node.log());
+        assert!(node.log().contains("0.6.0") && node.log().contains("--upgrade-old-data"), "{}", node.log());
         let after = node.files();
         let changed: Vec<_> =
             before.keys().chain(after.keys()).filter(|path| before.get(*path) != after.get(*path)).collect();
@@ -280,34 +321,8 @@ async fn families_and_recorded_details_are_intact() {
     let mut node = Node::new(16);
     node.unpack("04f35d54/data.tar.zst");
     let _process = assert_04f35d54_opens(&mut node, &reads("04f35d54")).await;
-    let large = (1..=5_000).map(|number| number.to_string()).collect::<Vec<_>>().join(",") + "\n";
-    for half in ["snapshot", "tail"] {
-        for (id, payload) in
-            [("small", format!("{half} größe")), ("large", large.clone()), ("dead", format!("{half} dead"))]
-        {
-            assert_eq!(node.run(&format!("history {half}-audited --id {id} --payload")).await, payload);
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_history_keeps_its_layout_until_the_upgrade_is_finalized() {
-    let mut node = Node::new(19);
-    node.unpack("04f35d54/data.tar.zst");
-    (node.token, node.holds_version) = (Some(read_fixture("04f35d54/admin.token")), true);
-    let (mut process, old) = (node.serve(), node.data().join("history/db"));
-    let recorded = async |node: &Node| {
-        let payload = node.run("history tail-audited --id dead --payload").await;
-        payload + &node.run("history snapshot-audited -o json").await
-    };
-    node.run("queue list").await;
-    node.restart(&mut process).await;
-    let before = recorded(&node).await;
-    assert!(old.exists() && before.starts_with("tail dead"), "{before}");
-
-    node.run("cluster finalize").await;
-    wait::until("the conversion", TIMEOUT, || async { (!old.exists()).then_some(()) }).await.unwrap();
-    assert_eq!(recorded(&node).await, before);
+    assert_history_has_payloads(&node).await;
+    assert!(!node.data().join("history/db").exists(), "the history has been converted");
 }
 
 #[tokio::test]
@@ -326,4 +341,28 @@ async fn a_recovery_seed_with_families_opens_intact() {
     let mut node = Node::new(18);
     node.unpack("04f35d54/recovered.tar.zst");
     assert_04f35d54_opens(&mut node, &reads_without_history("04f35d54")).await;
+}
+
+#[tokio::test]
+async fn cancellations_declarations_and_value_files_are_intact() {
+    let mut node = Node::new(19);
+    node.unpack("20fd5e06/data.tar.zst");
+    let _process = assert_20fd5e06_opens(&mut node, &reads("20fd5e06")).await;
+    assert_history_has_payloads(&node).await;
+}
+
+#[tokio::test]
+async fn a_backup_with_cancellations_restores_intact_and_can_keep_its_machine_version() {
+    let mut node = Node::new(20);
+    node.holds_version = true;
+    node.restore("20fd5e06/wharf.backup").await;
+    let _process = assert_20fd5e06_opens(&mut node, &reads_without_history("20fd5e06")).await;
+    assert_eq!(node.client().status().await.unwrap().machine_version, 10);
+}
+
+#[tokio::test]
+async fn a_recovery_seed_with_cancellations_opens_intact() {
+    let mut node = Node::new(21);
+    node.unpack("20fd5e06/recovered.tar.zst");
+    assert_20fd5e06_opens(&mut node, &reads_without_history("20fd5e06")).await;
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-const RELEASED: &[u8] = include_bytes!("04f35d54/wharf.v1.binpb");
+const RELEASED: &[u8] = include_bytes!("20fd5e06/wharf.v1.binpb");
 
 /// One line for each RPC, message, field and enum value, with all that generated code and the wire format depend on.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {

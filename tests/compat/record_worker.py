@@ -67,7 +67,17 @@ def family_order(package: wharf.Delivery) -> None:
     package.call("ship", f"{PREFIX}-family/parcels", package.payload)
 
 
+@worker.handler(f"{PREFIX}-unwanted/orders")
+def unwanted_order(package: wharf.Delivery) -> None:
+    if package.id.startswith("undo-"):
+        package.undo("refund", lambda: None)
+    package.call("ship", f"{PREFIX}-unwanted/parcels", package.id)
+    package.undo("return", lambda: None)
+    package.wait_signal("paid")
+
+
 @worker.handler(f"{PREFIX}-family/parcels")
+@worker.handler(f"{PREFIX}-unwanted/parcels")
 def parcel(package: wharf.Delivery) -> None:
     decade = 10 * 365 * 86_400
     package.retrying(backoff=decade, max_backoff=decade).undo("recall", release)

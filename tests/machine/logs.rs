@@ -21,7 +21,7 @@ type Log = Vec<(Meta, Option<Batch>)>;
 /// The oldest version with recorded logs.
 const FIRST: u32 = 4;
 /// The version of the last release. Its rules are final, so a log of it that no longer replays is a bug in the machine.
-const RELEASED: u32 = 9;
+const RELEASED: u32 = 10;
 const SEEDS: u64 = 4;
 const STEPS: usize = 400;
 
@@ -147,4 +147,9 @@ fn a_released_log_with_rollbacks_and_presumed_claims_replays_to_the_same_states(
 #[test]
 fn a_released_log_with_families_and_recorded_details_replays_to_the_same_states() {
     replay_release("04f35d54", 9);
+}
+
+#[test]
+fn a_released_log_with_cancelled_families_and_declarations_replays_to_the_same_states() {
+    replay_release("20fd5e06", 10);
 }
