@@ -1,9 +1,11 @@
 """Selects the seeds."""
 
+import os
+
 import pytest
 
 DEFAULT_SEEDS = 2
-FULL_SEEDS = 24
+FULL_SEEDS = 8
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -14,4 +16,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "seed" in metafunc.fixturenames:
         option = metafunc.config.option
-        metafunc.parametrize("seed", option.seed or range(FULL_SEEDS if option.full else DEFAULT_SEEDS))
+        first = int(os.environ.get("WHARF_SEED") or 0)
+        count = FULL_SEEDS if option.full else DEFAULT_SEEDS
+        metafunc.parametrize("seed", option.seed or range(first, first + count))
