@@ -90,7 +90,7 @@ def cluster_outage(shop: Shop) -> None:
     """The cluster goes away while a worker has a backlog. The running jobs finish meanwhile, within their limit."""
     shop.open()
     thumbnail, receipt = shop.provider.hold("resize"), shop.provider.hold("send")
-    with shop.node.paused():
+    with shop.node.queue_paused():
         shop.submit("thumbnail", "thumbnail")
         for number in range(3):
             shop.submit("receipt", f"receipt-{number}")
@@ -169,11 +169,12 @@ def failing_jobs(shop: Shop) -> None:
     shop.names[call.job] = "occurrence"
     for action, job in (("report", call.job), ("send", "first-in-group"), ("send", "misspelled")):
         shop.provider.fail(action, job)
-    call.release()
-    shop.submit("receipt", "first-in-group", group="bob")
-    shop.submit("receipt", "second-in-group", group="bob")
-    shop.submit("receipt", "misspelled", key="ann")
-    shop.settle()
+    with shop.node.schedules_paused():
+        call.release()
+        shop.submit("receipt", "first-in-group", group="bob")
+        shop.submit("receipt", "second-in-group", group="bob")
+        shop.submit("receipt", "misspelled", key="ann")
+        shop.settle()
     shop.note("later occurrences run", happens(lambda: set(shop.provider.callers("report")) != {call.job}))
     shop.observe("after four minutes")
 

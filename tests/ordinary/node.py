@@ -72,11 +72,21 @@ class Node(Nodes):
         self.rpc("SelectionService/ChangePackages", filter=selection, action="RUN_NOW")
 
     @contextmanager
-    def paused(self) -> Iterator[None]:
+    def queue_paused(self) -> Iterator[None]:
         """Lets the jobs that the block submits arrive at the worker together."""
         self.rpc("QueueService/PauseQueue", name=QUEUE)
         yield
         self.rpc("QueueService/ResumeQueue", name=QUEUE)
+
+    @contextmanager
+    def schedules_paused(self) -> Iterator[None]:
+        """Keeps an occurrence from falling at an arbitrary point of the block."""
+        names = [schedule["name"] for schedule in self.rpc("ScheduleService/ListSchedules")["schedules"]]
+        for name in names:
+            self.rpc("ScheduleService/PauseSchedule", name=name)
+        yield
+        for name in names:
+            self.rpc("ScheduleService/ResumeSchedule", name=name)
 
     def create_alerts(self) -> None:
         self.rpc("QueueService/CreateQueue", name=PAGER)
