@@ -15,14 +15,18 @@ from contextlib import suppress
 from pathlib import Path
 
 ADAPTERS = Path(__file__).parent / "adapters"
+TYPESCRIPT, GO, JAVA = (
+    (ADAPTERS.parents[2] / "target/conformance" / name).resolve() for name in ("typescript", "go", "java")
+)
+"""What builds.sh has built. Another run can change the links, but not the directories that they lead to."""
 BUILT_IN = {
-    "rust": [ADAPTERS.parents[2] / "target/debug/examples/conformance-adapter"],
+    "rust": [Path(os.environ.get("WHARF_BIN", "")).parent / "examples/conformance-adapter"],
     "python": [sys.executable, ADAPTERS / "python_sdk.py"],
     "python-asyncio": [sys.executable, ADAPTERS / "python_sdk.py", "asyncio"],
     "python-uvloop": [sys.executable, ADAPTERS / "python_sdk.py", "uvloop"],
-    "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
-    "go": ["env", "GORACE=halt_on_error=1", ADAPTERS.parents[2] / "target/go-sdk/conformance"],
-    "java": [ADAPTERS.parents[2] / "sdk/java/tools/conformance", "Adapter"],
+    "typescript": ["node", TYPESCRIPT / "tests/conformance/adapters/typescript_sdk.mjs"],
+    "go": ["env", "GORACE=halt_on_error=1", GO / "conformance"],
+    "java": ["java", f"@{JAVA}/options", "example.wharf.conformance.Adapter"],
     "celery": [sys.executable, ADAPTERS / "celery_app.py", "prefork"],
     "celery-threads": [sys.executable, ADAPTERS / "celery_app.py", "threads"],
 }
@@ -30,13 +34,17 @@ DATA_RACE = 66
 """The exit status of Go's race detector."""
 SOON = 45
 """Seconds after which a scenario stops waiting for something that must happen."""
+BRIEF = 8
+"""Seconds of a timeout or a lease that a scenario lets expire. It outlasts the stalls of a busy machine."""
 
 
-def until(condition, what):
-    deadline = time.monotonic() + SOON
+def until(condition, what, seconds=SOON):
+    """Polls less often the longer it waits, which leaves the CPU to the process that it is waiting for."""
+    began = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.02)
+        waited = time.monotonic() - began
+        assert waited < seconds, f"timed out waiting for {what}"
+        time.sleep(min(0.02 + waited / 8, 0.5))
     return value
 
 
@@ -50,7 +58,7 @@ class Adapter:
     def __init__(self, command, env, **settings):
         self._log = tempfile.TemporaryFile()  # noqa: SIM115
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self._log}
-        self._process = subprocess.Popen(command, env=env, text=True, start_new_session=True, **pipes)
+        self._process = subprocess.Popen(command, env=env, text=True, process_group=0, **pipes)
         self._seqs, self._replies, self._events = itertools.count(1), {}, []
         self.on_event, self._writing = self._events.append, threading.Lock()
         greeting = self._process.stdout.readline()

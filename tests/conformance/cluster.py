@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from adapter import until
+from adapter import SOON, until
 from proxy import Proxy
 
 import wharf
@@ -32,7 +32,7 @@ class Cluster(Nodes):
         self.public_clients |= {node: link.addr for node, link in self.links.items()}
         self.public_peers |= {node: link.addr for node, link in self.peer_links.items()}
         self.addr = ",".join(self.public_clients.values())
-        self.client = self.own(wharf.Client(self.seeds, follow_leader=False, **self.credentials))
+        self.client = self.own(wharf.Client(self.seeds, follow_leader=False, timeout=2 * SOON, **self.credentials))
 
     def own(self, resource):
         self.callback(resource.close)

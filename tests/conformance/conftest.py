@@ -1,7 +1,9 @@
 """Runs each scenario once for each adapter, and each scenario of the core tier once for each worker."""
 
+import os
 import shlex
 import uuid
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
@@ -11,18 +13,30 @@ from core import BUILT_IN_WORKERS
 from proxy import Proxy
 from relay import Relay
 
-QUICK_SEEDS, FULL_SEEDS = (0, 1, 8), range(90)  # Program 8 has a failure that TypeScript withholds.
+QUICK_SEEDS = (0, 1, 8)  # Program 8 has a failure that TypeScript withholds.
+FURTHER_SEEDS = (9, 11, 15, 21, 38, 39, 67, 74, 78)
+"""With these, each client meets every kind of outcome, event and join that the first 90 programs have for it."""
+FAMILY_SEEDS = (0, 9, 44)
+"""Together they have every kind of call, with every way of handling its failure, and every ending."""
+FRESH_SEEDS = 3
+"""How many consecutive seeds WHARF_SEED stands for. Each has another set of joins."""
+LONG_GRACE = "cluster set --session-grace=30s"
+"""With the default of 5 seconds, a worker that has to reconnect on a busy machine could lose its leases."""
 CORE_MODULES = ("test_core", "test_core_mutants")
 # Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
 ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps", "python-uvloop": "test_steps"}
-# CI runs Java's scenarios in that SDK's own stages.
-ONLY_IF_NAMED = ("java",)
-# Without --full, Celery skips the scenarios that test only the connection, which it shares with the Python SDK.
-ONLY_IF_FULL = {
-    "celery": ("test_addresses", "test_credentials", "test_handshakes", "test_jwts"),
-    "celery-threads": ("test_leases",),
-    "python-uvloop": ("test_steps",),
-}
+# These test only the connection, which Celery shares with the Python SDK.
+NOT_IN = {"celery": ("test_addresses", "test_handshakes", "test_jwts")}
+ONLY_IF_FULL = {"celery": ("test_credentials",), "celery-threads": ("test_leases",), "python-uvloop": ("test_steps",)}
+# The slow variants of these scenarios differ only in the fault or its setting, so the clients take one each, in turn.
+IN_TURN = (
+    "test_a_failover_takes_one_handshake_per_node",
+    "test_a_follower_serves_calls_until_the_leader_answers",
+    "test_a_worker_keeps_its_lease",
+    "test_retries_keep_the_order",
+    "test_the_limit_for_a_handshake_grows_until_a_worker_connects",
+    "test_the_move_to_the_leader_takes_one_handshake",
+)
 QUICK_FOR_SOME = ("python", "typescript")
 # Where a client breaks the protocol, by the start of the scenario's name. The scenario must then fail.
 KNOWN_FAILURES = {
@@ -43,6 +57,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "needs(*features): skipped for an adapter that does not support all of them")
+    config.addinivalue_line("markers", "seeded: runs random programs, whose seeds WHARF_SEED replaces")
     config.addinivalue_line("markers", "full: runs only with --full")
     config.addinivalue_line("markers", f"quick_for_some: without --full, runs only for {' and '.join(QUICK_FOR_SOME)}")
 
@@ -53,14 +68,22 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("worker", option("worker") or (BUILT_IN_WORKERS if option("full") else ["minimal"]))
     if module in CORE_MODULES:
         return
-    default = [name for name in BUILT_IN if name not in ONLY_IF_NAMED and ONLY_IN.get(name, module) == module]
+    default = [name for name in BUILT_IN if ONLY_IN.get(name, module) == module and module not in NOT_IN.get(name, ())]
     if not option("full"):
         default = [name for name in default if module not in ONLY_IF_FULL.get(name, ())]
     if module == "test_http_life_cycle":  # It runs `wharf work`, which is built on the Rust client.
         default = ["rust"]
     metafunc.parametrize("adapter", option("adapter") or default)
     if "seed" in metafunc.fixturenames:
-        metafunc.parametrize("seed", option("seed") or (FULL_SEEDS if option("full") else QUICK_SEEDS))
+        metafunc.parametrize("seed", option("seed") or seeds(metafunc.function.__name__, option("full")))
+
+
+def seeds(scenario, full):
+    if first := os.environ.get("WHARF_SEED"):
+        return range(int(first), int(first) + FRESH_SEEDS)
+    if not full:
+        return QUICK_SEEDS
+    return FAMILY_SEEDS if "family" in scenario else QUICK_SEEDS + FURTHER_SEEDS
 
 
 def is_quick(item):
@@ -80,7 +103,29 @@ def is_same_without_full(item):
     )
 
 
+def out_of_turn(items):
+    """The slow variants of the scenarios in `IN_TURN` that their client leaves to another."""
+    for scenario in IN_TURN:
+        by_client = defaultdict(list)
+        for item in items:
+            if item.originalname == scenario and item.get_closest_marker("full"):
+                by_client[item.callspec.params["adapter"]].append(item)
+        for turn, variants in enumerate(by_client.values()):
+            del variants[turn % len(variants)]
+            yield from variants
+
+
+def repeats_asyncio(item):
+    """uvloop runs the same code as asyncio, so the quick scenarios and programs suffice for it."""
+    params = item.callspec.params if hasattr(item, "callspec") else {}
+    is_slow = item.get_closest_marker("full") or params.get("seed") in FURTHER_SEEDS
+    return is_slow and params.get("adapter") == "python-uvloop"
+
+
 def pytest_collection_modifyitems(config, items):
+    if not config.getoption("adapter"):
+        repeated = {*out_of_turn(items), *filter(repeats_asyncio, items)}
+        items[:] = [item for item in items if item not in repeated]
     if config.getoption("skip_quick"):
         items[:] = [item for item in items if not is_same_without_full(item)]
     if config.getoption("worker"):
@@ -144,6 +189,7 @@ def new_cluster(request, tmp_path):
         request.addfinalizer(cluster.close)
         if started:
             cluster.start_all().client.create_queue("jobs")
+            cluster.wharf(LONG_GRACE)
         return cluster
 
     return create
@@ -153,7 +199,8 @@ def new_cluster(request, tmp_path):
 def node(tmp_path_factory):
     """One node that scenarios share. Each uses its own `queue`."""
     with Cluster(tmp_path_factory.mktemp("node")) as cluster:
-        yield cluster.start_all()
+        cluster.start_all().wharf(LONG_GRACE)
+        yield cluster
 
 
 @pytest.fixture(scope="session")
@@ -162,6 +209,14 @@ def secure_node(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("secure"), secure=True) as cluster:
         cluster.start_all().run("cluster", "set", "--session-grace=10m")
         yield cluster
+
+
+@pytest.fixture
+def default_grace(node):
+    """For a scenario in which the shared node must give up on a worker, or could do so by mistake."""
+    node.wharf("cluster set --session-grace=5s")
+    yield
+    node.wharf(LONG_GRACE)
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import uuid
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from adapter import until
+from adapter import GO, SOON, until
 from proxy import Proxy
 
 WORKERS = Path(__file__).parent / "workers"
@@ -17,7 +17,7 @@ BUILT_IN_WORKERS = {
     "minimal": [sys.executable, WORKERS / "minimal.py"],
     "python-example": [ROOT / "examples/python/run", WORKERS / "python_example.py"],
     "node-example": [ROOT / "examples/node/run", WORKERS / "node_example.mjs"],
-    "go-example": [ROOT / "target/go-example/worker"],
+    "go-example": [GO / "worker"],
 }
 DELIVERY = "label-that-marks-a-delivery"
 """Every package has this label, so that a link can recognize a delivery without decoding gRPC."""
@@ -79,7 +79,7 @@ class Rig(ExitStack):
         env = self.cluster.env | {"WHARF_ADDR": ",".join(addresses) or self.cluster.addr}
         with self._log.open("ab") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            worker = subprocess.Popen([*self._command, self.queue], env=env, start_new_session=True, **streams)
+            worker = subprocess.Popen([*self._command, self.queue], env=env, process_group=0, **streams)
         self._workers.append(worker)
         self.callback(_kill, worker)
         return worker
@@ -93,7 +93,7 @@ class Rig(ExitStack):
     def get(self, id):
         return self.client.get(self.queue, id)
 
-    def until(self, condition, what):
+    def until(self, condition, what, seconds=SOON):
         """Like `adapter.until`, but fails at once if every worker has exited."""
 
         def check():
@@ -102,7 +102,7 @@ class Rig(ExitStack):
             assert value or None in statuses, f"the worker exited with {statuses} before {what}"
             return value
 
-        return until(check, what)
+        return until(check, what, seconds)
 
     def sessions(self):
         return {each.session for each in self.client.list_workers(self.queue)}
@@ -114,16 +114,16 @@ class Rig(ExitStack):
         self.until(lambda: self.get(id).state != "READY", f"the lease of package {id}")
         return self.get(id)
 
-    def finished(self, id):
+    def finished(self, id, handler_seconds=0):
         def is_finished():
             # Unlike `get`, a list does not download the payloads.
             return any(each.id == id and each.finish_time for each in self.client.list_packages(self.queue))
 
-        self.until(is_finished, f"the end of package {id}")
+        self.until(is_finished, f"the end of package {id}", SOON + handler_seconds)
         return self.get(id)
 
     def expect_completed(self, id, payload=b"0s"):
-        package = self.finished(id)
+        package = self.finished(id, int(payload[:-1]))
         assert package.state == "COMPLETED", f"package {id} is {package.state}: {package.last_failure}"
         assert package.result_bytes == b"slept " + payload, f"package {id} has the wrong result"
 

@@ -9,13 +9,15 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from adapter import until
+from adapter import SOON, until
 from fleet import LONG_DRAIN_SECONDS, ApplicationFleet, Fleet
 
 import wharf
 
 SUBMIT_EVERY_SECONDS = 0.1
 JOB_SECONDS = 0.05
+START_SECONDS = 300
+"""Starting a runtime takes seconds of CPU time, which a busy machine spreads over minutes."""
 PROGRESS = 9
 """Enough jobs in a row for each worker to get some of each sort."""
 CALLS: dict[int, list[tuple[str, dict[str, str]]]] = {
@@ -53,8 +55,10 @@ class Deployment:
 
     def start(self, name: str, version: int = 1, drain_seconds: int = LONG_DRAIN_SECONDS) -> None:
         """Returns once the worker has started a job."""
+        others = self._sessions()
         self.fleet.start(name, version, drain_seconds)
         self._running.add(name)
+        self.wait(lambda: self._sessions() - others, f"the session of {name}", START_SECONDS)
         self.wait(lambda: any(event["worker"] == name for event in self.fleet.events()), f"a job on {name}")
 
     def terminate(self, name: str) -> None:
@@ -90,7 +94,7 @@ class Deployment:
         self.wait(lambda: len(self._jobs) > submitted, "the producer")
         self._complete([job for job in self._jobs if job.is_new])
 
-    def wait(self, condition: Callable[[], T], what: str) -> T:
+    def wait(self, condition: Callable[[], T], what: str, seconds: float = SOON) -> T:
         """Fails early if a job has died, the producer has failed, or a worker has exited by itself."""
 
         def checked() -> T:
@@ -102,7 +106,7 @@ class Deployment:
             assert not dead, f"jobs have spent their only attempt: {dead}"
             return condition()
 
-        return until(checked, what)
+        return until(checked, what, seconds)
 
     def verify(self) -> None:
         """Ends the load. Every job must have completed on its first attempt, and never have run twice at once."""
@@ -120,6 +124,9 @@ class Deployment:
                 assert job.arguments.items() <= received.items(), f"the arguments of {job.id}"
             else:
                 assert events[job.id] == ["started"], job.id
+
+    def _sessions(self) -> set[str]:
+        return {each.session for each in self.client.list_workers("jobs")}
 
     def _complete(self, jobs: list[Job]) -> None:
         def are_completed() -> bool:

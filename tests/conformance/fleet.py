@@ -8,15 +8,15 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Protocol
 
-from adapter import Adapter
+from adapter import GO, JAVA, TYPESCRIPT, Adapter
 from cluster import Cluster
 
 HERE = Path(__file__).parent
 APPLICATIONS: dict[str, Sequence[str | Path]] = {
     "python": [sys.executable, HERE / "applications/python_tasks.py"],
-    "typescript": ["node", HERE / "applications/typescript_tasks.mjs"],
-    "go": ["env", "GORACE=halt_on_error=1", HERE.parents[1] / "target/go-sdk/application"],
-    "java": [HERE.parents[1] / "sdk/java/tools/conformance", "Application"],
+    "typescript": ["node", TYPESCRIPT / "tests/conformance/applications/typescript_tasks.mjs"],
+    "go": ["env", "GORACE=halt_on_error=1", GO / "application"],
+    "java": ["java", f"@{JAVA}/options", "example.wharf.conformance.Application"],
 }
 LONG_DRAIN_SECONDS = 300
 

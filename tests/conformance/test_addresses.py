@@ -2,9 +2,8 @@
 
 import itertools
 import subprocess
-import tempfile
+import time
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from adapter import SOON, ClientError, until
@@ -22,33 +21,43 @@ def carries_submits(link, producer, ids):
     return link.uploaded - before > len(PADDING)
 
 
-@pytest.fixture
-def in_memory():
-    with tempfile.TemporaryDirectory(prefix="wharf-conformance-", dir="/dev/shm") as directory:
-        yield Path(directory)
+def promptly(cluster, reply):
+    """Allows `HURRY` seconds for a reply. It counts them in calls to the cluster, so that a stall does not count."""
+    for _ in range(HURRY * 20):
+        if reply.done():
+            break
+        cluster.client.list_queues()
+        time.sleep(1 / 20)
+    assert reply.done(), "the call has waited for the silent node"
+    return reply.result()
 
 
 @pytest.mark.parametrize("fault", ["freeze", pytest.param("isolate", marks=pytest.mark.full)])
-def test_a_new_client_is_not_delayed_by_a_failed_follower(in_memory, connect, new_cluster, fault):
-    # The timeout also covers the commit on both remaining nodes, so neither a flush nor an election may delay that.
-    cluster = new_cluster(3, directory=in_memory, config=STEADY_LEADER, peer_links=fault == "isolate")
+def test_a_new_client_is_not_delayed_by_a_failed_follower(connect, new_cluster, fault):
+    """Each address of the follower may take `HURRY`. With many, a slow search adds up to much more than a stall."""
+    cluster = new_cluster(3, config=STEADY_LEADER, peer_links=fault == "isolate")
     getattr(cluster, fault)(3)
-    addr = ",".join(cluster.links[node].addr for node in (3, 2, 1))
-    connect(cluster, addr, follow_leader=True, timeout=HURRY).submit("jobs", "a", padding=PADDING)
-    assert cluster.links[3].uploaded < len(PADDING), "the submit went to the failed node"
+    failed = [cluster.links[3], *(cluster.own(Proxy(cluster.direct[3])) for _ in range(7))]
+    # After the last address, a client may settle for a node without a leader. That leaves 5 seconds for an answer.
+    healthy = [cluster.own(Proxy(cluster.direct[node])) for node in (2, 1) * 10]
+    addr = ",".join(link.addr for link in (*failed, *healthy))
+    connect(cluster, addr, follow_leader=True, timeout=HURRY * len(failed)).submit("jobs", "a", padding=PADDING)
+    assert max(link.uploaded for link in failed) < len(PADDING), "the submit went to the failed node"
 
 
 @pytest.mark.parametrize("listed", [True, False])
 @pytest.mark.full
 def test_a_follower_serves_calls_until_the_leader_answers(connect, new_cluster, listed):
-    cluster, ids = new_cluster(3), itertools.count()
+    cluster, ids = new_cluster(3, config=STEADY_LEADER), itertools.count()
     leader, addr = cluster.links[1], cluster.addr if listed else cluster.links[2].addr
     leader.silent = True
-    producer = connect(cluster, addr, follow_leader=True, timeout=HURRY)
+    producer = connect(cluster, addr, follow_leader=True)
     worker = connect(cluster, addr, follow_leader=True).work("jobs")
+    until(lambda: cluster.client.list_workers("jobs"), "the session")
+    assert not carries_submits(leader, producer, ids)
     # The worker's speed spreads these over several attempts to reach the leader.
     for id in map(str, range(-20, 0)):
-        producer.submit("jobs", id, seconds=0.2)
+        promptly(cluster, producer.begin("submit", queue="jobs", id=id, job={"seconds": 0.2}))
         worker.expect("started", id)
     leader.silent = False
     until(lambda: carries_submits(leader, producer, ids), "the producer to move to the leader")

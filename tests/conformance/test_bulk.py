@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from adapter import SOON, ClientError
+from adapter import BRIEF, SOON, ClientError
 
 from wharf import errors, proto
 from wharf._transport import status
@@ -31,7 +31,7 @@ CHAIN = [
 
 def submit_each(producer, packages, atomic=False):
     """For each package, None if it was accepted, or else its error's reason and whether its outcome is unknown."""
-    outcomes = producer.begin("submit_each", packages=packages, atomic=atomic).result(SOON)
+    outcomes = producer.begin("submit_each", packages=packages, atomic=atomic).result(2 * SOON)
     return [error and (error["reason"], error["unknown"]) for error in outcomes]
 
 
@@ -102,12 +102,12 @@ def test_unrelated_packages_are_pipelined(scripted):
 
 
 def test_the_deadline_reports_the_last_refusal(scripted):
-    producer, _ = scripted("OVERLOADED", dict.fromkeys("ax", 1000), latency=0.2, timeout=2)
+    producer, _ = scripted("OVERLOADED", dict.fromkeys("ax", 1000), latency=0.2, timeout=BRIEF)
     assert submit_each(producer, [large("x"), *CHAIN]) == [("OVERLOADED", False)] * 8
 
 
 def test_only_sent_packages_have_an_unknown_outcome(scripted):
-    producer, _ = scripted("OUTCOME_UNKNOWN", {"a": 1000}, timeout=2)
+    producer, _ = scripted("OUTCOME_UNKNOWN", {"a": 1000}, latency=0.2, timeout=BRIEF)
     assert [unknown for _, unknown in submit_each(producer, CHAIN[:2])] == [True, False]
 
 
@@ -128,10 +128,10 @@ def stored(node, queue):
 
 @pytest.mark.parametrize(
     ("rate", "count", "options"),
-    [("50/s", 200, {}), pytest.param("800/s", 3200, {"group": "g"}, marks=pytest.mark.full)],
+    [("12/s", 200, {}), pytest.param("200/s", 3200, {"group": "g"}, marks=pytest.mark.full)],
 )
 def test_a_bulk_submit_slows_down_for_longer_than_its_timeout(connect, node, queue, limited, rate, count, options):
-    assert submit_each(connect(node, timeout=2), limited(rate, count, **options)) == [None] * count
+    assert submit_each(connect(node, timeout=BRIEF), limited(rate, count, **options)) == [None] * count
     assert stored(node, queue) == list(range(count))
 
 

@@ -58,14 +58,14 @@ def test_rule_4_the_largest_payload_is_received(rig):
 
 @pytest.mark.full
 def test_rule_5_a_handler_outlasts_its_lease(rig):
-    rig.create_queue(lease=3)
-    rig.submit("long", b"7s")
+    rig.create_queue()
+    rig.submit("long", b"21s")
     rig.start()
-    rig.expect_completed("long", b"7s")
+    rig.expect_completed("long", b"21s")
 
 
 def test_rule_6_a_cancellation_stops_the_handler(rig):
-    rig.create_queue(lease=3)
+    rig.create_queue()
     rig.submit("long", FOREVER)
     rig.start()
     await_extension(rig, "long")
@@ -134,11 +134,11 @@ def test_rule_8_a_silent_node_is_left(rig):
 def test_rule_8_a_lease_survives_the_death_of_the_leader(rig):
     rig.use_three_nodes()
     rig.create_queue()
-    rig.submit("long", b"8s")
+    rig.submit("long", b"15s")
     rig.start()
     await_extension(rig, "long")
     rig.cluster.kill(1)
-    rig.expect_completed("long", b"8s")
+    rig.expect_completed("long", b"15s")
     rig.expect_working()
 
 
@@ -169,13 +169,13 @@ def test_rule_9_a_server_that_is_not_wharf_ends_the_worker(rig):
 
 @pytest.mark.full
 def test_rule_10_sigterm_lets_the_running_package_finish(rig):
-    rig.create_queue(lease=3)
-    rig.submit("running", b"6s")
+    rig.create_queue()
+    rig.submit("running", b"20s")
     rig.submit("waiting")
     worker = rig.start()
     await_extension(rig, "running")
     worker.terminate()
-    rig.expect_completed("running", b"6s")
+    rig.expect_completed("running", b"20s")
     assert rig.exit_status(worker) == 0
     assert rig.get("waiting").state == "READY", "the worker took another package"
 

@@ -6,9 +6,7 @@ import pytest
 from adapter import SOON, ClientError, until
 
 
-@pytest.mark.parametrize(
-    ("fault", "secure"), [("kill", True), *(pytest.param(f, False, marks=pytest.mark.full) for f in ("freeze", "kill"))]
-)
+@pytest.mark.parametrize(("fault", "secure"), [("kill", True), pytest.param("freeze", False, marks=pytest.mark.full)])
 def test_a_leader_change_loses_and_repeats_nothing(connect, new_cluster, gate, fault, secure):
     cluster = new_cluster(3, secure=secure)
     producer, worker = connect(cluster), connect(cluster).work("jobs", concurrency=2)

@@ -1,7 +1,7 @@
 """Batch handlers, and handlers that pause their group."""
 
 import pytest
-from adapter import BUILT_IN, SOON, until
+from adapter import BRIEF, BUILT_IN, SOON, until
 
 from wharf import proto
 
@@ -26,6 +26,7 @@ def test_a_drain_runs_the_partial_batch(connect, node, producer, queue):
     ids, worker = producer.submit_many(queue, 5), connect(node)
     ended = worker.begin("work_batches", queue=queue, count=3)
     node.client.wait(queue, ids[2], timeout=SOON)
+    until(lambda: node.client.get(queue, ids[4]).state == "LEASED", "the partial batch")
     worker.terminate()
     ended.result(SOON)
     assert [int(node.client.get(queue, id).result()) for id in ids] == [3, 3, 3, 2, 2]
@@ -57,15 +58,16 @@ def test_a_batch_does_not_wait_until_max_run_ends_its_leases(connect, node, prod
 @pytest.mark.full
 def test_a_batch_that_exceeds_max_run_charges_only_the_package_that_hangs(connect, node, producer, queue):
     """The cancelled call keeps the only slot for longer than another lease would last."""
-    node.client.update_queue(queue, lease=4, max_run=4, max_attempts=1)
+    node.client.update_queue(queue, lease=BRIEF, max_run=BRIEF, max_attempts=1)
     ids = producer.submit_many(queue, 2)
-    producer.submit(queue, "hangs", seconds=12)
+    producer.submit(queue, "hangs", seconds=2 * BRIEF + 4)
     connect(node).begin("work_batches", queue=queue, count=3)
     assert [int(node.client.wait(queue, id, timeout=SOON).result()) for id in ids] == [1, 1]
     assert node.client.wait(queue, "hangs", timeout=SOON).state == "DEAD"
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("default_grace")
 def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, producer, queue, gate):
     node.client.submit(queue, {"gate": gate}, id="suspect", kind="early")
     node.client.submit(queue, {}, id="confirms", kind="early")
@@ -83,7 +85,7 @@ def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, p
 def test_a_worker_that_runs_a_partial_batch_keeps_no_slot_of_a_limited_kind(connect, node, producer, queue):
     node.client.update_queue(queue, kind_concurrency={"export": 1})
     connect(node).work(node.client.create_queue(f"{queue}-other").name)  # A cluster with one worker recalls nothing.
-    producer.submit(queue, "slow", seconds=6)
+    producer.submit(queue, "slow", seconds=BRIEF)
     # A redelivery does not wait for its batch to fill.
     lease = proto.LeasePackagesRequest(session=queue, queues=[queue], max=1)
     leased = node.client.rpc(lease, proto.LeasePackagesResponse)
@@ -103,9 +105,9 @@ def test_a_worker_that_runs_a_partial_batch_keeps_no_slot_of_a_limited_kind(conn
 
 @pytest.mark.full
 def test_leases_are_extended_while_a_batch_fills(connect, node, producer, queue):
-    node.client.update_queue(queue, lease=5, max_attempts=1)
+    node.client.update_queue(queue, lease=BRIEF, max_attempts=1)
     producer.submit(queue, "first")
-    node.client.submit(queue, {}, delay=12)
+    node.client.submit(queue, {}, delay=2 * BRIEF + 2)
     connect(node).begin("work_batches", queue=queue, count=2)
     assert int(node.client.wait(queue, "first", timeout=SOON).result()) == 2
 

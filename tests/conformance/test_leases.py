@@ -20,6 +20,7 @@ def busy(connect, node, producer, link, queue, gate):
     return worker
 
 
+@pytest.mark.usefixtures("default_grace")
 def test_a_killed_worker_loses_its_packages(connect, node, queue, gate, busy):
     busy.close()
     gate.open()
@@ -28,6 +29,7 @@ def test_a_killed_worker_loses_its_packages(connect, node, queue, gate, busy):
 
 
 @pytest.mark.parametrize("fault", ["reset", *(pytest.param(f, marks=pytest.mark.full) for f in ("silence", "freeze"))])
+@pytest.mark.usefixtures("default_grace")
 def test_a_reassigned_package_is_not_started(connect, node, producer, link, queue, gate, busy, fault):
     if fault == "reset":
         link.down = True
@@ -58,6 +60,7 @@ def test_a_short_outage_repeats_nothing(node, link, queue, gate, busy):
 
 @pytest.mark.full
 @pytest.mark.needs("cancellation")
+@pytest.mark.usefixtures("default_grace")
 def test_a_long_outage_cancels_the_running_handler(link, busy):
     link.silent = True
     busy.expect("cancelled", "running")
@@ -96,6 +99,7 @@ def test_a_step_that_finishes_during_a_long_outage_runs_once(connect, new_cluste
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("default_grace")
 def test_a_slow_download_costs_no_lease(connect, node, producer, link, queue):
     link.bytes_per_second = 125_000
     ids = producer.submit_many(queue, 4, padding="x" * 600_000, seconds=5.5)

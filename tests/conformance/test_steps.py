@@ -12,6 +12,7 @@ from random import Random
 
 import pytest
 from adapter import Adapter, until
+from conftest import FURTHER_SEEDS
 from families import Family
 from jobs import Interpreter
 from model import Model, plan_for
@@ -55,6 +56,7 @@ def withholds(worker):
     return "prompt_failures" in worker.adapter.unsupported
 
 
+@pytest.mark.seeded
 def test_a_random_program_does_what_the_model_does(request, worker, adapter, seed, tmp_path):
     joins, full = JOINS[seed % len(JOINS)], request.config.getoption("full")
     if "first" in worker.adapter.unsupported:
@@ -77,7 +79,7 @@ def test_a_random_program_does_what_the_model_does(request, worker, adapter, see
     interruptions = [
         replace(each, undo_fault=random.choice(FAULTS))
         for point in points(plan, random, deploys=has_rollbacks)
-        for each in (point if full else [random.choice(point)])
+        for each in (point if full and seed not in FURTHER_SEEDS else [random.choice(point)])
     ]
     with ThreadPoolExecutor(PARALLEL_TRIALS) as pool:
         list(pool.map(check, interruptions))
@@ -86,6 +88,7 @@ def test_a_random_program_does_what_the_model_does(request, worker, adapter, see
 
 
 @pytest.mark.needs("rollbacks")
+@pytest.mark.seeded
 def test_a_random_family_leaves_no_effect_behind(connect, node, queue, adapter, seed):
     repeat = ["tests/conformance/check", "--adapter", adapter, "--seed", str(seed), "-k", "family"]
     print(f"repeat with: WHARF_BIN={shlex.quote(os.environ['WHARF_BIN'])} {shlex.join(repeat)}")
@@ -722,8 +725,9 @@ def test_a_leader_change_before_a_step_or_a_suspension_repeats_nothing(connect, 
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("default_grace")
 def test_another_worker_resumes_after_the_steps_of_one_that_was_killed(connect, node, queue):
-    node.client.update_queue(queue, lease=2, backoff={"initial": 0.01})
+    node.client.update_queue(queue, backoff={"initial": 0.01})
     killed = Interpreter(connect(node), node.client, queue).submit(block("seq", step("a"), step("b")))
     killed.finish("a")
     killed.running("b")

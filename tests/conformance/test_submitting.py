@@ -1,7 +1,7 @@
 """Submits and their outcomes."""
 
 import pytest
-from adapter import SOON, ClientError, until
+from adapter import BRIEF, SOON, ClientError, until
 
 from wharf import proto
 
@@ -55,13 +55,13 @@ def test_a_submit_waits_while_its_dead_letter_is_held(connect, node, link, queue
 def test_a_submit_that_was_never_sent_has_a_known_outcome(connect, new_cluster):
     cluster = new_cluster(started=False)
     with pytest.raises(ClientError) as caught:
-        connect(cluster, cluster.direct[1], timeout=2).submit("jobs", "a")
+        connect(cluster, cluster.direct[1], timeout=BRIEF).submit("jobs", "a")
     assert (caught.value.reason, caught.value.unknown) == ("UNREACHABLE", False)
 
 
 @pytest.mark.needs("results")
 def test_a_submit_without_a_response_has_an_unknown_outcome(connect, node, link, queue):
-    producer = connect(node, link.addr, timeout=2)
+    producer = connect(node, link.addr, timeout=BRIEF)
     producer.submit(queue, "a")
     link.silent = True
     with pytest.raises(ClientError) as caught:
@@ -72,8 +72,8 @@ def test_a_submit_without_a_response_has_an_unknown_outcome(connect, node, link,
 @pytest.mark.needs("bulk")
 @pytest.mark.full
 def test_a_bulk_submit_times_out_only_without_progress(connect, node, link, queue):
-    link.bytes_per_second = 750_000
-    connect(node, link.addr, timeout=3).submit_many(queue, 160, padding="x" * 32_000)
+    link.bytes_per_second = 300_000  # The upload takes twice the timeout.
+    connect(node, link.addr, timeout=BRIEF).submit_many(queue, 160, padding="x" * 32_000)
     assert node.client.get_queue(queue).stats.ready == 160
     assert link.uploaded < 1.1 * 160 * 32_000, "packages were sent twice"
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from adapter import SOON, Adapter, until
+from adapter import BRIEF, SOON, Adapter, until
 from cluster import Cluster
 from conftest import Gate
 from relay import Call
@@ -61,14 +61,14 @@ def test_a_package_that_waits_for_the_only_slot_is_not_charged(connect: Connect,
     """Each case has its own worker. They share the wait for `max_run`."""
     cases, waiting = ("one session", "many kinds"), {}
     for case in cases:
-        slow, brief = new_queue(node), new_queue(node, lease=2, max_run=2, max_attempts=1)
+        slow, brief = new_queue(node), new_queue(node, lease=BRIEF, max_run=BRIEF, max_attempts=1)
         numbers = range(MANY_KINDS if case == "many kinds" else 1)
         handlers = [{"queue": queue, "kind": f"{queue}-{number}"} for queue in (slow, brief) for number in numbers]
         worker = connect(node).work_on(handlers)
         node.client.submit(slow, {"gate": gate}, id="slow", kind=f"{slow}-0")
         worker.expect("started", "slow")
         waiting[case] = node.client.submit(brief, {}, kind=f"{brief}-0")
-    node.client.submit(new_queue(node), ttl=3).wait(SOON)  # By the cluster's clock, `max_run` has now passed.
+    node.client.submit(new_queue(node), ttl=BRIEF + 1).wait(SOON)  # By the cluster's clock, `max_run` has now passed.
     gate.open()
     assert {case: each.wait(SOON).state for case, each in waiting.items()} == dict.fromkeys(cases, "COMPLETED")
 

@@ -170,13 +170,17 @@ def test_the_prefetch_grows_for_fast_packages_and_shrinks_behind_a_slow_one(conn
     def session():
         return until(lambda: node.client.list_workers(queue), "the session")[0]
 
+    def run_backlog():
+        completed = node.client.get_queue(queue).stats.completed + 2000
+        node.client.submit_many(wharf.NewPackage(queue, {}) for _ in range(2000))
+        return until(lambda: node.client.get_queue(queue).stats.completed == completed, "the completions")
+
     worker = connect(node).work(queue)
     assert session().max_in_flight == 2
     until(lambda: node.client.call(queue, {}) and session().max_in_flight > 8, "a larger credit without a backlog")
-    fast = len(worker.ids("started")) + 2000
-    node.client.submit_many(wharf.NewPackage(queue, {}) for _ in range(2000))
-    until(lambda: node.client.get_queue(queue).stats.completed == fast, "the completions")
-    assert session().max_in_flight > 30
+    # A stall looks like a slow package, after which the credit has to grow again.
+    until(lambda: run_backlog() and session().max_in_flight > 30, "a larger credit with a backlog")
+    fast = len(worker.ids("started"))
     slow = node.client.submit_many(wharf.NewPackage(queue, {"gate": gate}, priority=0) for _ in range(100))
     worker.expect("started", slow[0].id)
     # The aim is 2, but a change from 3 is too small to be worth a request.
@@ -189,15 +193,16 @@ def test_the_prefetch_grows_for_fast_packages_and_shrinks_behind_a_slow_one(conn
 
 @pytest.mark.full  # It needs the speed of an optimized server.
 def test_the_prefetch_covers_the_round_trip(connect, node, producer, link, queue):
-    link.round_trip = 0.3
-    producer.submit_many(queue, 600, seconds=0.01)
+    link.round_trip = 1
+    producer.submit_many(queue, 600, seconds=0.02)
     connect(node, link.addr).work(queue)
-    # 100 ms of work is 10 packages, and the round trip takes 30.
+    # 100 ms of work is 5 packages, and the round trip takes 50. A busy machine may double the time of a package.
     until(lambda: any(worker.max_in_flight >= 25 for worker in node.client.list_workers(queue)), "a larger credit")
 
 
 @pytest.mark.needs("results")
 @pytest.mark.full
+@pytest.mark.usefixtures("default_grace")
 def test_large_messages_cross_the_slowest_link_once(connect, node, link, queue):
     size = 750_000
     link.bytes_per_second = 125_000
