@@ -2,11 +2,16 @@ import itertools
 import os
 import uuid
 from contextlib import ExitStack
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import wharf
-from support import Program
+from support import Program, obey_time_out
+from wharf._api import bulk, packages
+from wharf._clock import monotonic
+from wharf._transport import attempt, call
 from wharf.testing import Cluster
 
 
@@ -49,6 +54,29 @@ def queue(new_queue):
 def stack():
     with ExitStack() as stack:
         yield stack
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """Stops the clock of calls. The test can move `now`, and a pause between attempts adds a second or more."""
+
+    def sleep(seconds):
+        clock.now += max(seconds, 1)
+        yield from ()
+
+    clock = SimpleNamespace(now=monotonic())
+    for module in (attempt, bulk, call, packages):
+        monkeypatch.setattr(module, "monotonic", lambda: clock.now)
+    monkeypatch.setattr(call, "sleep", sleep)
+    return clock
+
+
+@pytest.fixture
+def manual_timeouts(monkeypatch, tmp_path_factory):
+    """Lets a handler with a long timeout call `time_out`. Programs can import `support`."""
+    monkeypatch.setenv("TIMEOUT_REQUESTS", str(tmp_path_factory.mktemp("timeouts")))
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent), prepend=os.pathsep)
+    obey_time_out(monkeypatch.setattr)
 
 
 @pytest.fixture

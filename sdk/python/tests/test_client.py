@@ -45,9 +45,10 @@ def test_errors_are_typed(client, new_queue):
         client.get(queue, "missing")
 
 
+@pytest.mark.usefixtures("clock")
 def test_an_unreachable_cluster_has_its_own_error():
     with wharf.Client(f"127.0.0.1:{free_port()}") as client, pytest.raises(wharf.Unreachable) as caught:
-        client.submit("jobs", timeout=2)
+        client.submit("jobs", timeout=SOON)
     assert not caught.value.outcome_unknown
 
 
@@ -75,9 +76,13 @@ def test_results_of_unfinished_and_failed_packages(client, queue):
         client.submit(queue, ttl=0.01).result(SOON)
 
 
-def test_a_call_that_times_out_cancels_its_package(client, queue):
-    with pytest.raises(wharf.DeadlineExceeded):
-        client.call(queue, id="a", timeout=1)
+def test_a_call_that_times_out_cancels_its_package(client, queue, clock, monkeypatch):
+    monkeypatch.setattr("wharf._api.packages.CANCEL_SECONDS", SOON)
+    with ThreadPoolExecutor() as threads:
+        calling = threads.submit(client.call, queue, id="a", timeout=SOON)
+        until(lambda: client.list_packages(queue))
+        clock.now += SOON
+        assert isinstance(calling.exception(), wharf.DeadlineExceeded)
     assert client.wait(queue, "a", timeout=SOON).state == "CANCELLED"
 
 

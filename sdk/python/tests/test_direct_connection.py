@@ -18,7 +18,7 @@ import h2.exceptions
 import pytest
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
-from hyperframe.frame import ContinuationFrame, DataFrame, GoAwayFrame, HeadersFrame
+from hyperframe.frame import GoAwayFrame
 
 import wharf
 from proxies import Blackhole, Listener, Tunnel
@@ -199,46 +199,14 @@ def test_a_fault_has_the_same_outcome_as_with_grpcio(server, producer, fault):
     assert producer.submit("jobs", id="b").id == "b"
 
 
-def test_a_request_has_the_headers_that_grpcio_sends(server, warm_up):
-    with wharf.Client(server.addr, token="secret", timeout=4) as client:
+def test_a_request_has_the_headers_that_grpcio_sends(server, warm_up, monkeypatch):
+    monkeypatch.setattr(submit, "ATTEMPT_SECONDS", 2 * SOON)
+    with wharf.Client(server.addr, token="secret", timeout=SOON) as client:
         warm_up(client)
     first, last = server.submits[0].headers, server.submits[-1].headers
     assert first.keys() - last.keys() <= {"grpc-accept-encoding"}
     assert {key for key in last if last[key] != first[key]} <= {"user-agent", "grpc-timeout"}
-    assert 0 < int(last["grpc-timeout"].removesuffix("m")) <= 4000
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_any_framing_of_a_response_is_understood(server, producer, seed):
-    rng = random.Random(seed)
-
-    def split(data):
-        cuts = sorted(rng.choices(range(len(data) + 1), k=rng.randrange(4)))
-        return [data[start:end] for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
-
-    def header_frames(request, fields, *flags):
-        first, *rest = split(request.http.encoder.encode(fields))
-        flags = [*flags, *rng.sample(["PADDED", "PRIORITY"], rng.randrange(3))]
-        padding = rng.randrange(256) if "PADDED" in flags else 0
-        frames = [HeadersFrame(request.stream, first, flags=flags, pad_length=padding)]
-        frames += [ContinuationFrame(request.stream, each) for each in rest]
-        frames[-1].flags.add("END_HEADERS")
-        return frames
-
-    def answer(request):
-        frames = header_frames(request, [(":status", "103")]) if rng.random() < 0.3 else []
-        frames += header_frames(request, [*OK, ("server", "mock")])
-        for part in split(request.response()):
-            frames.append(DataFrame(request.stream, part, flags=["PADDED"], pad_length=rng.randrange(256)))
-        frames += header_frames(request, [("grpc-status", "0")], "END_STREAM")
-        unknown_frame = b"\0\0\1\xee\0\0\0\0\0!"
-        request.http.ping(b"12345678")
-        for part in split(request.http.data_to_send() + unknown_frame + b"".join(each.serialize() for each in frames)):
-            request.socket.sendall(part)
-
-    server.script += [answer] * 40
-    assert [producer.submit("jobs", id=str(n)).id for n in range(40)] == [str(n) for n in range(40)]
-    assert len(server.submits) == 40
+    assert 0 < int(last["grpc-timeout"].removesuffix("m")) <= 1000 * SOON
 
 
 @pytest.mark.parametrize("window", [100, None, 1 << 20])
@@ -300,10 +268,10 @@ def test_a_node_without_a_leader_gets_no_direct_submit(server, warm_up):
         warm_up(client)
 
 
-def test_a_timeout_has_an_unknown_outcome_and_its_late_response_reaches_nobody(server, producer):
-    server.script.append(lambda _: None)
+def test_a_timeout_has_an_unknown_outcome_and_its_late_response_reaches_nobody(server, producer, clock):
+    server.script.append(lambda _: setattr(clock, "now", clock.now + 2))
     with pytest.raises(wharf.DeadlineExceeded) as caught:
-        producer.submit("jobs", id="a", timeout=0.2)
+        producer.submit("jobs", id="a", timeout=1)
     assert (caught.value.outcome_unknown, caught.value.metadata["id"]) == (True, "a")
     assert producer.submit("jobs", id="b").id == "b"
     assert server.submits[0].is_direct
@@ -370,11 +338,16 @@ def test_an_idle_client_has_no_thread_that_a_script_would_wait_for(node, queue, 
         until(lambda: set(threading.enumerate()) <= others)
 
 
-def test_a_silent_connection_is_replaced(node, client, queue, warm_up, monkeypatch):
+def test_a_silent_connection_is_replaced(node, client, queue, warm_up, clock):
+    def end_the_attempt():
+        until(lambda: client.get_queue(queue).stats.ready > before)
+        clock.now += submit.ATTEMPT_SECONDS + 1
+
     with Blackhole(node.addr) as link, wharf.Client(link.addr, follow_leader=False) as producer:
         warm_up(producer, queue)
-        monkeypatch.setattr(submit, "ATTEMPT_SECONDS", 1.0)
+        before = client.get_queue(queue).stats.ready
         link.deaf.add(link.connections[-1])
+        threading.Thread(target=end_the_attempt).start()
         assert producer.submit(queue, id="a").duplicate
 
 

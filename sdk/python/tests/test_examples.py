@@ -1,4 +1,4 @@
-"""The example applications. Each checks its own results, and exits with status 1 if one is wrong."""
+"""The example applications that tests/languages.rs does not run. Each exits with status 1 if a result is wrong."""
 
 import re
 import runpy
@@ -49,9 +49,3 @@ def test_the_ledger_rejects_a_stale_fence_before_the_successor_writes():
     ledger.credit("p", 2, "ann", 500)
     assert (ledger.claim("p", 3), ledger.balance("ann")) == (500, 500)
     ledger.close()
-
-
-@pytest.mark.full  # tests/languages.rs also runs these.
-@pytest.mark.parametrize(("name", "kills"), [("orders", 1), ("push_pull", 1), ("exchange", 3)])
-def test_an_application_survives_its_leader(run_example, name, kills):
-    assert run_example(name).count("killed the leader") == kills

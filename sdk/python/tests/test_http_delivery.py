@@ -17,7 +17,7 @@ import pytest
 from standardwebhooks import Webhook
 
 from proxies import ONE_MEGABIT, Tunnel
-from support import ROOT, SOON, Program, until
+from support import ROOT, SOON, STALL, Program, until
 from wharf import Client, NewPackage, State
 from wharf.testing import Cluster
 
@@ -315,13 +315,13 @@ def test_the_timeout_includes_the_response_body(client, new_queue, app, work):
         request.connection.sendall(request.body)
         return b""
 
-    # On a busy machine, an attempt can time out before the status arrives.
-    queue = new_queue(max_attempts=100, backoff={"initial": 0.001})
+    queue = new_queue(max_attempts=1)
     app.listen(stall)
-    work(queue, "--url", app.url, "--run-timeout", "200ms")
-    assert client.submit(queue, b"", max_attempts=1).wait(SOON).last_failure.code == "timeout"
-    failure = client.submit(queue, reply(200, b"whole")[:-1]).wait(SOON).last_failure
-    assert failure.code == "RESULT_INCOMPLETE" and "within 200ms" in failure.message
+    silent, partial = client.submit(queue, b""), client.submit(queue, reply(200, b"whole")[:-1])
+    work(queue, "--url", app.url, "--run-timeout", f"{STALL}s", "--concurrency", "2")
+    assert silent.wait(SOON).last_failure.code == "timeout"
+    failure = partial.wait(SOON).last_failure
+    assert failure.code == "RESULT_INCOMPLETE" and f"within {STALL}s" in failure.message
 
 
 def test_cancelling_closes_the_connection(client, queue, app, work):

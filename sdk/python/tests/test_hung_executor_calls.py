@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import wharf
-from support import SOON, until
+from support import HOUR, SOON, time_out, until
 
 MORE_THAN_AN_EXECUTOR_RUNS = 33
 
@@ -22,28 +22,34 @@ def blocking_decorator(function):
 
 
 @pytest.mark.parametrize("decorate", [lambda function: function, blocking_decorator], ids=["async", "decorated"])
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_cancelled_handler_keeps_its_slot_until_its_threads_return(node, client, queue, stack, decorate):
     app, gates = wharf.App(node.addr), {name: threading.Event() for name in "ab"}
 
-    @app.task(queue=queue, name="task", timeout=1)
+    @app.task(queue=queue, name="task", timeout=HOUR)
     @decorate
     async def task(name: str) -> None:
+        def hang():
+            time_out(package)
+            gates[name].wait()
+
+        package = wharf.current_delivery()
         if name == "a":
-            await asyncio.gather(*(asyncio.to_thread(gates["a"].wait) for _ in range(MORE_THAN_AN_EXECUTOR_RUNS)))
+            await asyncio.gather(*(asyncio.to_thread(hang) for _ in range(MORE_THAN_AN_EXECUTOR_RUNS)))
         elif name == "b":
-            await asyncio.get_running_loop().run_in_executor(None, gates["b"].wait)
+            await asyncio.get_running_loop().run_in_executor(None, hang)
         else:
             await asyncio.to_thread(int)
 
-    def submit(name, max_attempts=1):
-        return client.submit(queue, {"name": name}, kind="task", max_attempts=max_attempts)
+    def submit(name):
+        return client.submit(queue, {"name": name}, kind="task", max_attempts=1)
 
     worker = app.worker(concurrency=2)
     stack.enter_context(worker.background())
     for gate in gates.values():
         stack.callback(gate.set)
     assert submit("a").wait(SOON).state == "DEAD"
-    assert submit("good", max_attempts=2).wait(SOON).state == "COMPLETED"
+    assert submit("good").wait(SOON).state == "COMPLETED"
     until(lambda: statuses(client, queue) == {("ATTACHED", 1)}, "a credit of 1")
 
     assert submit("b").wait(SOON).state == "DEAD"
@@ -59,14 +65,16 @@ def test_a_cancelled_handler_keeps_its_slot_until_its_threads_return(node, clien
     until(lambda: not statuses(client, queue), "the drain, which does not wait for the other thread")
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_the_call_of_a_handler_that_has_returned_holds_no_slot(node, client, queue, stack):
     worker, gate = wharf.Worker(node.addr, concurrency=1), threading.Event()
 
-    @worker.handler(queue, timeout=1)
+    @worker.handler(queue, timeout=HOUR)
     async def handle(package):
         if package.id == "returns":
             asyncio.get_running_loop().run_in_executor(None, gate.wait)
         elif package.id == "times-out":
+            time_out(package)
             await asyncio.Event().wait()
 
     stack.enter_context(worker.background())

@@ -38,12 +38,15 @@ def test_a_consumer_returns_no_package_that_may_have_been_reassigned(node, clien
     assert consumer.get(SOON)
 
 
-def test_callers_that_give_up_early_still_leave_a_silent_node(node, queue, link, stack):
-    client = stack.enter_context(wharf.Client([link.addr, node.addr], follow_leader=False, timeout=1))
+def test_callers_that_give_up_early_still_leave_a_silent_node(node, queue, link, stack, monkeypatch):
+    # A patient caller would find out by itself.
+    monkeypatch.setattr("wharf._transport.nodes.Nodes.is_unresponsive", lambda *_: False)
+    monkeypatch.setattr("wharf._transport.submit.ATTEMPT_SECONDS", SOON)
+    client = stack.enter_context(wharf.Client([link.addr, node.addr], follow_leader=False, timeout=SOON))
     until(lambda: client.submit(queue) and link.connections)
     link.cut = True
     with suppress(wharf.DeadlineExceeded):
-        client.submit(queue)
+        client.submit(queue, timeout=1)
     client.submit(queue)
 
 

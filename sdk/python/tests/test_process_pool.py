@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 import wharf
-from support import SOON, children_of, is_running, until
+from support import SOON, children_of, is_running, time_out, until
 
 POOL = """
     import os, signal, time, wharf
@@ -98,8 +98,7 @@ SPAWNING = """
     worker = wharf.Worker(**{"pool": "process", **json.loads(os.environ.get("OPTIONS", "{}"))})
     queue, leaked = os.environ["QUEUE"], []
 
-    @worker.handler(queue, kind="timeout", timeout=1)
-    @worker.handler(queue, kind="program")
+    @worker.handler(queue, kind="program", timeout=3600)
     def convert(package):
         print("program", package.id, subprocess.Popen(["sleep", "100"]).pid, "started")
         if package.id == "crash":
@@ -139,12 +138,15 @@ SPAWNING = """
 @pytest.mark.parametrize(
     "ending", ["timeout", *(pytest.param(each, marks=pytest.mark.full) for each in ("crash", "cancel", "kill"))]
 )
+@pytest.mark.usefixtures("manual_timeouts")
 def test_programs_end_with_their_attempt(node, client, new_queue, program, ending):
     queue = new_queue(max_attempts=1)
-    worker = program(SPAWNING, node.addr, QUEUE=queue)
-    submitted = client.submit(queue, id=ending, kind="timeout" if ending == "timeout" else "program")
+    worker = program("\n    import support; support.obey_time_out()" + SPAWNING, node.addr, QUEUE=queue)
+    submitted = client.submit(queue, id=ending, kind="program")
     pid = int(until(lambda: re.search(r"(\d+) started", worker.output))[1])
-    if ending == "cancel":
+    if ending == "timeout":
+        time_out(submitted)
+    elif ending == "cancel":
         submitted.cancel()
     elif ending == "kill":
         worker.process.kill()

@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 import wharf
-from support import SOON, job_runs
+from support import HOUR, SOON, job_runs, time_out
 
 NOT_CAPTURED = 2
 log = logging.Logger("reports")
@@ -134,14 +134,16 @@ def test_the_workers_report_of_a_failure_does_not_displace_the_lines(client, que
     assert messages(runs("a")) == [["own"]]
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_timeout_reports_the_lines_so_far(client, queue, work, runs, stack):
     release = threading.Event()
 
     def handle(package):
         log.info("stuck")
+        time_out(package)
         release.wait()
 
-    work(handle, timeout=1)
+    work(handle, timeout=HOUR)
     stack.callback(release.set)
     assert client.submit(queue, id="a").wait(SOON).last_failure.code == "timeout"
     assert messages(runs("a")) == [["stuck"]]
@@ -163,12 +165,12 @@ def test_a_batch_reports_its_duration_and_no_log(node, client, queue, runs):
 
 
 POOL = """
-    import contextvars, logging, os, signal, time, wharf
+    import contextvars, logging, os, signal, support, time, wharf
 
     logging.basicConfig(level="INFO", format="%(message)s")
     worker, contexts = wharf.Worker(pool="process"), []
 
-    @worker.handler(os.environ["QUEUE"], timeout=3)
+    @worker.handler(os.environ["QUEUE"], timeout=3600)
     def handle(package):
         for context in contexts:
             context.run(logging.info, "late")
@@ -182,13 +184,16 @@ POOL = """
         if package.id == "killed":
             os.kill(os.getpid(), signal.SIGKILL)
         if package.id == "hangs":
+            support.time_out(package)
             time.sleep(3600)
 
     if __name__ == "__main__":
+        support.obey_time_out()
         worker.run()
 """
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_pool_process_keeps_its_log_through_a_crash_or_timeout(node, client, queue, program, runs):
     program(POOL, node.addr, QUEUE=queue)
     for id, state in {"plain": "COMPLETED", "forks": "COMPLETED", "killed": "DEAD", "hangs": "DEAD"}.items():
@@ -197,7 +202,7 @@ def test_a_pool_process_keeps_its_log_through_a_crash_or_timeout(node, client, q
 
 
 ASYNC_TASKS = """
-    import asyncio, os, wharf
+    import asyncio, os, support, wharf
 
     worker, background = wharf.Worker(pool=os.environ["POOL"]), []
 
@@ -205,7 +210,7 @@ ASYNC_TASKS = """
         print(line)
         await asyncio.sleep(seconds)
 
-    @worker.handler(os.environ["QUEUE"], timeout=3)
+    @worker.handler(os.environ["QUEUE"], timeout=3600)
     async def handle(package):
         a, b = asyncio.create_task(say("a")), asyncio.create_task(say("b"))
         await a
@@ -213,6 +218,8 @@ ASYNC_TASKS = """
         if package.id == "hangs":
             async with asyncio.TaskGroup() as group:
                 group.create_task(say("stuck", 3600))
+                await asyncio.sleep(0)
+                support.time_out(package)
                 try:
                     await asyncio.Event().wait()
                 finally:
@@ -222,11 +229,13 @@ ASYNC_TASKS = """
         print("end")
 
     if __name__ == "__main__":
+        support.obey_time_out()
         worker.run()
 """
 
 
 @pytest.mark.parametrize("pool", ["thread", "process"])
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_log_has_the_tasks_that_end_with_the_attempt(node, client, queue, program, runs, pool):
     program(ASYNC_TASKS, node.addr, QUEUE=queue, POOL=pool)
     assert client.submit(queue, id="returns").wait(SOON).state == "COMPLETED"

@@ -8,7 +8,7 @@ import pytest
 
 import wharf
 from proxies import ONE_MEGABIT, ErrorPages, Tunnel
-from support import SOON, children_of, until
+from support import SOON, STALL, children_of, until
 from wharf import NewPackage, proto
 
 GATED = """
@@ -61,7 +61,9 @@ def test_a_pending_call_survives_the_leader(cluster):
 
 
 @pytest.mark.parametrize("handler", ["blocking", pytest.param("on_the_loop", marks=pytest.mark.full)])
-@pytest.mark.parametrize(("seconds", "lease"), [(8, 3), pytest.param(70, None, marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    ("seconds", "lease"), [(2 * STALL, 1.5 * STALL), pytest.param(70, None, marks=pytest.mark.full)]
+)
 def test_a_handler_that_holds_the_gil_runs_once(node, client, new_queue, program, handler, seconds, lease):
     queue = new_queue(lease=lease)
     handles = client.submit_many([NewPackage(queue, 0), NewPackage(queue, seconds, id="busy"), NewPackage(queue, 0)])

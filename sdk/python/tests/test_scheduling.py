@@ -1,6 +1,7 @@
 """Schedules, groups, rate limits, unique keys, dependencies, batches, attribute TTLs and failure groups."""
 
 import asyncio
+import itertools
 from datetime import timedelta
 from queue import SimpleQueue
 
@@ -73,11 +74,14 @@ def test_every_submit_path_returns_the_holder_of_a_unique_key(client, queue):
     assert holder.get().unique_key == "k"
 
 
-def test_a_call_cancels_only_the_package_that_it_created(client, queue):
+def test_a_call_cancels_only_the_package_that_it_created(client, queue, monkeypatch):
+    monkeypatch.setattr("wharf._api.packages.CANCEL_SECONDS", SOON)
+    # The submit has the whole timeout, and leaves none for the wait.
+    monkeypatch.setattr("wharf._api.packages.monotonic", itertools.count(step=SOON).__next__)
     holder = client.submit(queue, unique_key="held")
     for key, state in (("held", "READY"), ("free", "CANCELLED")):
         with pytest.raises(wharf.DeadlineExceeded) as caught:
-            client.call(queue, unique_key=key, id=key, timeout=1)
+            client.call(queue, unique_key=key, id=key, timeout=SOON)
         assert caught.value.metadata["id"] == (holder.id if key == "held" else key)
         assert client.get(queue, caught.value.metadata["id"]).state == state
 

@@ -10,6 +10,8 @@ import pytest
 def test_a_forwarded_signal_lets_the_package_finish(node, client, queue, program, name, own_handler, status):
     source = """
         import asyncio, os, signal, sys, wharf
+        from wharf._worker import signals
+        signals.monotonic = lambda: 1  # The two signals arrive at the same time.
         worker, number = wharf.Worker(), signal.Signals[os.environ["NAME"]]
         if os.environ["OWN_HANDLER"]:
             signal.signal(number, lambda *_: sys.exit(9))

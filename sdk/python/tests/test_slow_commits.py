@@ -7,14 +7,15 @@ import grpc
 import pytest
 
 import wharf
+from support import SOON
 from wharf import proto
 from wharf._transport import call, status
 from wharf._transport.nodes import PROBE_AFTER
 
 
 @pytest.mark.parametrize("late", [True, False])
-def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch, late):
-    monkeypatch.setattr(call, "SLOW_COMMIT_SHARE", 0.3)  # Keeps the response well clear of the deadline.
+def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch, clock, late):
+    monkeypatch.setattr("wharf._transport.submit.ATTEMPT_SECONDS", SOON)
     allowed = []
 
     def submit(_, context):
@@ -22,7 +23,7 @@ def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch
         if len(allowed) > 1:
             return proto.SubmitResponse(results=[{"queue": "jobs", "id": "one"}]).SerializeToString()
         if late:
-            time.sleep(call.SLOW_COMMIT_SHARE * call.ATTEMPT_SECONDS + 0.1)
+            clock.now += call.SLOW_COMMIT_SHARE * SOON + 1
         details = status.to_status(wharf.OutcomeUnknown("not committed yet"))
         context.set_trailing_metadata([("grpc-status-details-bin", details.SerializeToString())])
         return context.abort(grpc.StatusCode.UNAVAILABLE, details.message)
@@ -33,11 +34,12 @@ def test_only_a_late_unknown_outcome_extends_the_next_attempt(stack, monkeypatch
     client = stack.enter_context(wharf.Client(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
     server.start()
     stack.callback(server.stop, None)
-    client.submit("jobs", id="one")
-    assert (allowed[1] > 3 * call.ATTEMPT_SECONDS) == late
+    client.submit("jobs", id="one", timeout=100 * SOON)
+    assert (allowed[1] > 3 * SOON) == late
 
 
-def test_a_submit_to_a_node_that_becomes_slow_is_sent_once(stack):
+def test_a_submit_to_a_node_that_becomes_slow_is_sent_once(stack, monkeypatch):
+    monkeypatch.setattr("wharf._transport.submit.ATTEMPT_SECONDS", SOON)
     seen = []
 
     def submit(data, _):

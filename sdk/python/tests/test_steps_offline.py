@@ -276,12 +276,18 @@ def test_the_compensation_of_concurrent_steps_makes_their_failure_final():
 
 
 def test_a_step_that_timed_out_does_not_run_after_its_compensation():
-    ship = AsyncMock(side_effect=asyncio.Event().wait)
+    async def overrun(limit):
+        limit.reschedule(0)
+        await asyncio.Event().wait()
+
+    ship = AsyncMock(side_effect=overrun)
 
     async def handler(package):
         for _ in range(2):
             with suppress(asyncio.TimeoutError):
-                return await asyncio.wait_for(package.step("ship", ship), 0.01)
+                # A replay does not call the function, and so needs the limit itself.
+                async with asyncio.timeout(0.01 if package.redeliveries else None) as limit:
+                    return await package.step("ship", ship, limit)
         await package.step("refund", int)
         await package.sleep("replay", 1)
         return "refunded"

@@ -80,7 +80,6 @@ def test_a_waiting_step_ends_with_the_lease(client, run):
 def test_a_finished_step_is_recorded_before_a_cancelled_handler_releases_its_package(wharf_node, wharf_client, stack):
     link, effects, released = stack.enter_context(Blackhole(wharf_node.addr)), [], threading.Event()
     queue = wharf_client.create_queue("jobs", lease=600).name
-    wharf_node.run("cluster", "set", "--session-grace=1s")
     worker = wharf.Worker(link.addr, follow_leader=False)
 
     def charge():

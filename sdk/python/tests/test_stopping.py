@@ -6,13 +6,14 @@ import threading
 import pytest
 
 import wharf
-from support import SOON, until
+from support import SOON, STALL, until
 from wharf import proto
 from wharf._worker import runtime
 
 
 @pytest.mark.parametrize("kind", ["thread", "task", "batch"])
-def test_a_cancelled_handler_keeps_its_package_while_it_cleans_up(node, client, queue, kind):
+def test_a_cancelled_handler_keeps_its_package_while_it_cleans_up(node, client, queue, kind, monkeypatch):
+    monkeypatch.setattr(runtime, "GIVE_UP_SECONDS", SOON)
     worker, started, states = wharf.Worker(node.addr), threading.Event(), []
 
     def lease():
@@ -38,7 +39,7 @@ def test_a_cancelled_handler_keeps_its_package_while_it_cleans_up(node, client, 
 
     register = worker.batch_handler(queue, size=1) if kind == "batch" else worker.handler(queue)
     register(awaited if kind == "task" else blocking)
-    client.update_queue(queue, lease=2)
+    client.update_queue(queue, lease=1.5 * STALL)
     job = client.submit(queue)
     with worker.background():
         assert started.wait(SOON)
@@ -50,6 +51,8 @@ def test_a_cancelled_handler_keeps_its_package_while_it_cleans_up(node, client, 
 def test_a_pool_process_keeps_its_package_while_it_cleans_up(node, client, queue, program):
     source = """
         import os, time, wharf
+        from wharf._worker import processes, runtime
+        runtime.GIVE_UP_SECONDS = processes.CANCEL_GRACE_SECONDS = 3600
         worker = wharf.Worker(pool="process", drain_timeout=0)
 
         @worker.handler(os.environ["QUEUE"])
@@ -67,7 +70,7 @@ def test_a_pool_process_keeps_its_package_while_it_cleans_up(node, client, queue
         if __name__ == "__main__":
             worker.run()
     """
-    client.update_queue(queue, lease=2)
+    client.update_queue(queue, lease=1.5 * STALL)
     job, worker = client.submit(queue), program(source, node.addr, QUEUE=queue)
     worker.expect("started")
     worker.process.terminate()

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 import wharf
-from support import SOON, ask_probe, probe_port, until
+from support import HOUR, SOON, ask_probe, probe_port, time_out, until
 from wharf import _frames, proto
 from wharf._connection import probes
 from wharf._connection.session import Session, Settings
@@ -78,16 +78,19 @@ def statuses(client, queue):
 
 
 @pytest.mark.parametrize("is_batch", [False, True])
+@pytest.mark.usefixtures("manual_timeouts")
 def test_hung_threads_lower_the_credit_until_the_worker_is_stuck(node, client, queue, stack, caplog, is_batch):
     caplog.set_level(logging.INFO, "wharf")
     worker = wharf.Worker(node.addr, concurrency=2, probes="127.0.0.1:0")
     gates = {id: threading.Event() for id in "ab"}
 
     def handle(package):
-        if gate := gates.get((package[0] if is_batch else package).id):
+        package = package[0] if is_batch else package
+        if gate := gates.get(package.id):
+            time_out(package)
             gate.wait()
 
-    (worker.batch_handler(queue, size=1, timeout=1) if is_batch else worker.handler(queue, timeout=1))(handle)
+    (worker.batch_handler(queue, size=1, timeout=HOUR) if is_batch else worker.handler(queue, timeout=HOUR))(handle)
     stack.enter_context(worker.background())
     for gate in gates.values():
         stack.callback(gate.set)
@@ -111,12 +114,14 @@ def test_hung_threads_lower_the_credit_until_the_worker_is_stuck(node, client, q
     assert caplog.text.count("the worker is stuck") == 1
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_one_handler_that_blocks_the_event_loop_holds_every_slot(node, client, queue, stack):
     worker, gate = wharf.Worker(node.addr, concurrency=4), threading.Event()
 
-    @worker.handler(queue, timeout=1)
+    @worker.handler(queue, timeout=HOUR)
     async def handle(package):
         if package.id == "blocks":
+            time_out(package)
             gate.wait()
 
     stack.enter_context(worker.background())

@@ -171,23 +171,6 @@ def test_a_task_gets_the_digits_of_a_nested_decimal(hint):
     assert run_handler(echo(hint).handle, b'{"value": {"items": [19.90]}}').result == {"items": ["19.90"]}
 
 
-def test_a_model_gets_exact_numbers():
-    pydantic = pytest.importorskip("pydantic")
-    price = (Decimal, pydantic.Field(alias="unitPrice"))
-    model = pydantic.create_model("Offer", price=price, wait=(timedelta, ...), weight=(float, ...))
-    offer = codec_for(model).load(loads(b'{"unitPrice": %s, "wait": 1.50, "weight": 1.10}' % RATE.encode()))
-    assert (offer.price, offer.wait, offer.weight) == (Decimal(RATE), timedelta(seconds=1.5), 1.1)
-    assert codec_for(Annotated[Decimal, pydantic.Field(gt=0)]).load(loads(RATE.encode())) == Decimal(RATE)
-
-
-def test_a_model_that_rejects_the_exact_number_gets_a_float():
-    pydantic = pytest.importorskip("pydantic")
-    rounded = Annotated[Decimal, pydantic.BeforeValidator(lambda price: round(price, 2))]
-    cents = Annotated[Decimal, pydantic.Field(decimal_places=2)]
-    assert codec_for(rounded).load(loads(b"19.90")) == Decimal("19.9")
-    assert codec_for(cents).load(loads(b"19.899999999999999")) == Decimal("19.9")
-
-
 @pytest.mark.parametrize("text", ["true", "NaN", "1E+400"])
 def test_not_every_value_is_a_duration(text):
     with pytest.raises(TypeError):

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import wharf
-from support import SOON, until
+from support import HOUR, SOON, time_out, until
 from wharf import proto
 from wharf._tasks import attempts
 from wharf._worker.retry import Retry
@@ -234,6 +234,7 @@ def passing(function):
     return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_an_async_task_under_a_blocking_decorator(app, queue):
     loops, cancelled = set(), threading.Event()
 
@@ -244,9 +245,10 @@ def test_an_async_task_under_a_blocking_decorator(app, queue):
         await wharf.current_delivery().sleep("nap", 0)
         return await wharf.current_delivery().step("double", lambda: 2 * n)
 
-    @app.task(queue=queue, max_attempts=1, timeout=0.5)
+    @app.task(queue=queue, max_attempts=1, timeout=HOUR)
     @passing
     async def hang():
+        time_out(wharf.current_delivery())
         try:
             await asyncio.Event().wait()
         finally:

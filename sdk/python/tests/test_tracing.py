@@ -85,7 +85,7 @@ def test_a_batch_is_one_span_linked_to_its_producers(node, client, queue, monkey
     monkeypatch.setattr(trace, "get_tracer_provider", TracerProvider)
     worker = wharf.Worker(node.addr)
 
-    @worker.batch_handler(queue, size=3, wait=0.01)
+    @worker.batch_handler(queue, size=2, wait=3600)
     async def handle(_packages):
         return [[f"{link.context.span_id:x}" for link in trace.get_current_span().links], None]
 

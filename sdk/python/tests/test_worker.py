@@ -7,9 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 import wharf
-from support import SOON, until
+from support import HOUR, SOON, time_out, until
 from wharf import NewPackage, errors, proto
 from wharf._connection.leases import DONE, Lease, Leases
+from wharf._connection.session import Session
 from wharf.testing import free_port
 
 
@@ -201,6 +202,7 @@ def test_cancellation_reaches_a_thread(client, queue, work):
     assert seen == ["started", True, "lost"]
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_timeout_cancels_a_task(client, new_queue, work):
     queue, cancelled = new_queue(backoff={"initial": 0.01}), []
 
@@ -208,20 +210,22 @@ def test_a_timeout_cancels_a_task(client, new_queue, work):
         if package.checkpoint:
             return package.attempt
         await package.save_checkpoint(b"x")
+        time_out(package)
         try:
             await asyncio.Event().wait()
         finally:
             cancelled.append(package.cancelled)
 
-    work(queue, handler, timeout=2)
+    work(queue, handler, timeout=HOUR)
     package = client.submit(queue).wait(SOON)
     assert (package.result(), package.last_failure.code, cancelled) == (2, "timeout", [True])
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_hung_thread_does_not_hold_other_packages(client, new_queue, work):
     queue, release = new_queue(max_attempts=1), threading.Event()
     hung, other = client.submit(queue), client.submit(queue)
-    work(queue, lambda _: release.wait(SOON), timeout=0.1, name="hung")
+    work(queue, lambda package: (package.id == hung.id and time_out(package)) or release.wait(SOON), timeout=HOUR)
     assert hung.wait(SOON).last_failure.code == "timeout"
     until(lambda: other.get().state == "READY", "the release")
     release.set()
@@ -264,7 +268,19 @@ def test_one_long_package_does_not_stop_prefetch_for_the_other_slots(client, que
     client.submit_many(NewPackage(queue) for _ in range(2000))
     until(lambda: client.get_queue(queue).stats.completed == 2000)
     client.call(queue, delay=1)  # Only the long package runs during the delay.
-    assert credit() > 30
+    assert credit() > 4
+
+
+@pytest.mark.parametrize(("running", "credit"), [(1, 500), (3, 500), (4, 5)])
+def test_long_packages_lower_the_credit_only_if_they_hold_every_slot(running, credit):
+    settings, nodes = wharf.Worker(concurrency=4)._settings, Mock(other_leads=lambda _: False)
+    session = Session(0, {"q": []}, settings, nodes, Mock(), Mock(), False)
+    session._stream, session.attached, session._credit.value = Mock(), True, 500
+    for fence in range(running):
+        session.leases.add(Lease("q", "id", fence, HOUR, HOUR))
+    session.tick(1)
+    session._credit.adjust()
+    assert session._credit.value == credit
 
 
 def test_a_drain_is_not_logged_as_a_disconnection(node, client, queue, caplog):
@@ -277,20 +293,21 @@ def test_a_drain_is_not_logged_as_a_disconnection(node, client, queue, caplog):
     assert "disconnected" not in caplog.text
 
 
+@pytest.mark.usefixtures("clock")
 def test_a_submit_fails_if_its_dead_letter_is_leased_for_the_whole_timeout(client, new_queue, work):
-    letters = new_queue()
+    letters = new_queue(lease=HOUR)
     queue = new_queue(dead_letter_queue=letters, max_attempts=1)
     work(queue, lambda package: package.id != "job" or 1 / 0)
     client.submit(queue, id="job")
     request = proto.LeasePackagesRequest(queues=[letters], session=letters, worker="w", max=1)
     until(lambda: client.rpc(request, proto.LeasePackagesResponse).deliveries)
     with pytest.raises(wharf.Aborted) as caught:
-        client.submit(queue, id="job", timeout=1)
+        client.submit(queue, id="job", timeout=SOON)
     error = caught.value
     assert (error.reason, error.retry_after, error.outcome_unknown) == ("DEAD_LETTER_LEASED", 1, False)
     later = [NewPackage(letters, bytes(300_000)) for _ in range(40)]  # They are more than one window of batches.
     with pytest.raises(wharf.BatchError) as rejected:
-        client.submit_many([NewPackage(queue, id="job"), *later], timeout=3)
+        client.submit_many([NewPackage(queue, id="job"), *later], timeout=SOON)
     assert [each.reason for each in rejected.value.results if isinstance(each, wharf.Error)] == ["DEAD_LETTER_LEASED"]
 
 

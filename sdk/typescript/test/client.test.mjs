@@ -3,6 +3,7 @@ import { test } from "node:test";
 import * as wharf from "wharf";
 import { freePort, launch } from "./support/cluster.mjs";
 import { collect, sharedNode, until } from "./support/fixtures.mjs";
+import { STALL_MS } from "./support/stall.mjs";
 
 const node = sharedNode();
 
@@ -205,7 +206,7 @@ test("an unreachable node is skipped, or named if it is the only one", async () 
     outcomeUnknown: false,
     metadata: { id: "a" },
   };
-  await assert.rejects(new wharf.Client({ addr: dead, timeout: 2_000 }).submit(queue, 1, { id: "a" }), expected);
+  await assert.rejects(new wharf.Client({ addr: dead, timeout: STALL_MS }).submit(queue, 1, { id: "a" }), expected);
 });
 
 test("close rejects calls in progress and later ones", async () => {

@@ -91,12 +91,12 @@ test("an IPv6 address keeps its brackets in the request", async (t) => {
   let authority;
   const ipv4 = await mock(t, (headers) => ((authority = headers[":authority"]), { "grpc-status": 5 }));
   const addr = `[::ffff:7f00:1]:${ipv4.split(":")[1]}`;
-  await assert.rejects(new Client({ addr, timeout: 10_000 }).getQueue("q"), { code: "NOT_FOUND" });
+  await assert.rejects(new Client({ addr }).getQueue("q"), { code: "NOT_FOUND" });
   assert.equal(authority, addr);
 });
 
 for (const first of ["refuses connections", "accepts connections but does not serve them"]) {
-  test(`a program connects and exits if the first address of a host name ${first}`, { timeout: 60_000 }, async (t) => {
+  test(`a program connects and exits if the first address of a host name ${first}`, async (t) => {
     const port = await listen(t, createServer(forwardTo(node.addr)));
     const broken = createServer((socket) =>
       socket
@@ -109,7 +109,7 @@ for (const first of ["refuses connections", "accepts connections but does not se
     const script = `
       const addresses = ["127.0.0.2", "127.0.0.1"].map((address) => ({ address, family: 4 }));
       require("node:dns").lookup = (host, options, done) => setImmediate(done, null, addresses);
-      new (require("wharf").Client)({ addr: "localhost:${port}", followLeader: false, timeout: 10_000 }).status();`;
+      new (require("wharf").Client)({ addr: "localhost:${port}", followLeader: false, timeout: 120_000 }).status();`;
     const child = node.spawn(t, "-e", script);
     assert.equal(await child.exited, 0, child.logs);
   });

@@ -41,6 +41,10 @@ test("submits, retries, timeouts and workers run under fake timers", async (t) =
 test("the application's signal listener is called, and a forwarded copy does not interrupt its cleanup", async (t) => {
   const queue = await node.queue();
   const script = `
+    // The 500 ms in which a second signal counts as a copy do not pass.
+    const clock = require("../dist/clock.js"), { setTimeout } = clock;
+    clock.performance.now = () => 0;
+    clock.setTimeout = (callback, ms, ...args) => setTimeout(callback, ms === 500 ? 3_600_000 : ms, ...args);
     process.once("SIGTERM", () => console.log("listener"));
     new (require("wharf").Worker)().handler("${queue}", () => {}).run().then(() => {
       process.kill(process.pid, "SIGTERM");

@@ -5,11 +5,14 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import grpc from "@grpc/grpc-js";
 import { Client } from "wharf";
+import { performance } from "../dist/clock.js";
 import * as proto from "../dist/generated/proto.js";
 import { BATCH_BYTES } from "../dist/limits.js";
 import { decode, encode } from "../dist/wire/fields.js";
 import { freePort, until } from "./support/cluster.mjs";
+import { STALL_MS } from "./support/stall.mjs";
 
+const [LATENCY_MS, HOUR] = [30, 3_600_000];
 const CODES = { NO_LEADER: 14, OUTCOME_UNKNOWN: 14, OVERLOADED: 8 };
 /** A package that fills a request. */
 const large = (id, options) => ({ queue: "jobs", id, payload: Buffer.alloc(BATCH_BYTES / 2), ...options });
@@ -30,14 +33,14 @@ function refusal(reason) {
 }
 
 /** Starts a node that refuses each id in `times` that many times, and every unary submit. */
-async function scripted(t, reason, times, latency = 30) {
+async function scripted(t, reason, times, onUnary = () => {}) {
   const accepted = new Set();
   const server = new grpc.Server();
   const handle = (call) =>
     call.on("data", ({ seq, packages: [{ queue, id }] }) => {
       const error = times[id]-- > 0 ? refusal(reason) : undefined;
       if (!error) accepted.add(id);
-      setTimeout(() => call.write({ seq, results: [{ queue, id, error }] }), latency);
+      setTimeout(() => call.write({ seq, results: [{ queue, id, error }] }), LATENCY_MS);
     });
   const write = (response) => encode(proto.writeSubmitStreamResponse, response);
   const read = (bytes) => decode(proto.readSubmitStreamRequest, bytes);
@@ -45,7 +48,8 @@ async function scripted(t, reason, times, latency = 30) {
   const refuse = (_, respond) => {
     const metadata = new grpc.Metadata();
     metadata.set("grpc-status-details-bin", encode(proto.writeRpcStatus, refusal(reason)));
-    setTimeout(() => respond({ code: CODES[reason], metadata }), latency);
+    onUnary();
+    respond({ code: CODES[reason], metadata });
   };
   for (const method of ["Submit", "CallPackage"])
     server.register(`/wharf.v1.PackageService/${method}`, refuse, Buffer.from, Buffer.from, "unary");
@@ -75,17 +79,18 @@ for (const reason of ["OVERLOADED", "NO_LEADER", "OUTCOME_UNKNOWN"]) {
 
 test("a timeout fails the concurrent submits that must follow", async (t) => {
   const { client } = await scripted(t, "OUTCOME_UNKNOWN", { a: Infinity });
-  const results = [{ ...CHAIN[0], timeout: 1_000 }, ...CHAIN.slice(1)].map((pkg) => submit(client, pkg));
+  const results = [{ ...CHAIN[0], timeout: STALL_MS }, ...CHAIN.slice(1)].map((pkg) => submit(client, pkg));
   assert.deepEqual(await Promise.all(results), ["unknown", "CLIENT", "CLIENT", "CLIENT"]);
   assert.equal(await submit(client, CHAIN[3]), "ok");
 });
 
 test("the deadline of a unary call reports the last refusal, even if another node is unreachable", async (t) => {
-  const calls = ["OVERLOADED", "NO_LEADER"].map(async (reason) => {
-    const { addr } = await scripted(t, reason, {}, 300);
-    const client = new Client({ addr: [addr, `127.0.0.1:${await freePort()}`], timeout: 2_000 });
-    const both = [client.call("jobs"), client.submitMany([{ queue: "jobs" }], { atomic: true })];
-    assert.deepEqual(await Promise.all(both.map((call) => call.catch(outcome))), [reason, reason]);
-  });
-  await Promise.all(calls);
+  const [now, skipped] = [performance.now, { ms: 0 }];
+  t.mock.method(performance, "now", () => now() + skipped.ms);
+  for (const reason of ["OVERLOADED", "NO_LEADER"]) {
+    const { addr } = await scripted(t, reason, {}, () => (skipped.ms += 0.15 * HOUR));
+    const client = new Client({ addr: [addr, `127.0.0.1:${await freePort()}`], timeout: HOUR });
+    assert.equal(await client.call("jobs").catch(outcome), reason);
+    assert.equal(await client.submitMany([{ queue: "jobs" }], { atomic: true }).catch(outcome), reason);
+  }
 });

@@ -85,7 +85,10 @@ test("a function that is running at RollBack finishes, and is undone", async () 
   assert.deepEqual(await undone(handler), ["unslow", "una"]);
 });
 
-test("the replay waits for a branch that does its own work before a stored undo", async () => {
+test("the replay waits for a branch that does its own work before a stored undo", async (t) => {
+  const { patienceMs } = Rollback;
+  Rollback.patienceMs = 3_600_000;
+  t.after(() => (Rollback.patienceMs = patienceMs));
   const handler = (pkg) => {
     const late = async () => {
       if (pkg.redeliveries > 0) for (let n = 0; n < 50; n++) await turn();

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from support import SOON, until
+from support import SOON, STALL, until
 from wharf import proto
 
 full = pytest.mark.full
@@ -76,7 +76,7 @@ def test_a_task_that_ends_by_itself_is_completed(app, worker, client, tasks, poo
 def test_a_task_whose_process_is_killed(app, worker, client, tasks, tmp_path):
     running, never = worker(app, pool="prefork"), str(tmp_path / "never")
     assert outcome(client, tasks, app.send_task("crash")) == ("DEAD", "WorkerLostError")
-    assert outcome(client, tasks, app.send_task("gated", [never, 1], time_limit=0.5)) == ("DEAD", "TimeLimitExceeded")
+    assert outcome(client, tasks, app.send_task("gated", [never, 1], time_limit=STALL)) == ("DEAD", "TimeLimitExceeded")
     assert outcome(client, tasks, app.send_task("crash_once")) == ("COMPLETED", None)
     assert running.output.count("<start 1>") == 1
 
@@ -143,9 +143,9 @@ def test_a_warm_shutdown_during_the_record_loses_no_task(disturbed, app, worker,
 @pytest.mark.parametrize("pool", ["gevent"], indirect=True)
 def test_a_time_limit_does_not_include_the_wait_for_the_record(disturbed, worker, client, tasks, tmp_path, pool):
     running = worker(app := disturbed("stored"), pool=pool)
-    result = app.send_task("echo", [1], time_limit=1)
+    result = app.send_task("echo", [1], time_limit=STALL)
     running.expect("<recording>")
-    time.sleep(1.2)  # Nothing shows that the limit has passed.
+    time.sleep(STALL + 0.2)  # Nothing shows that the limit has passed.
     (tmp_path / "answer").touch()
     assert outcome(client, tasks, result) == ("COMPLETED", None)
     assert running.output.count("<echo 1>") == 1

@@ -4,7 +4,7 @@ import pytest
 from celery.exceptions import TaskRevokedError
 from kombu import Connection, Queue
 
-from support import SOON, until
+from support import SOON, STALL, until
 from wharf.celery import Refused
 
 full = pytest.mark.full
@@ -22,9 +22,9 @@ def test_an_operator_runs_a_countdown_now(new_app, worker, node, tasks):
 @full
 @pytest.mark.parametrize(("pool", "late"), [("prefork", True), ("prefork", False), ("solo", True), ("threads", False)])
 def test_waiting_for_the_pool_does_not_count_against_max_run(new_app, worker, client, tasks, pool, late):
-    client.create_queue(tasks, max_run=3, max_attempts=1)
+    client.create_queue(tasks, max_run=STALL, max_attempts=1)
     app = new_app(task_acks_late=late)
-    app.send_task("hold_gil", [5])
+    app.send_task("hold_gil", [STALL + 2])
     failing, *others = [app.send_task("divide", [1, n]) for n in range(3)]
     worker(app, pool=pool)
     assert [client.wait(tasks, each.id, timeout=SOON).state for each in others] == ["COMPLETED"] * 2

@@ -11,7 +11,7 @@ import pytest
 
 import wharf
 from proxies import Blackhole, ErrorPages
-from support import SOON, children_of, until
+from support import SOON, STALL, children_of, until
 from wharf.testing import Cluster
 
 full = pytest.mark.full
@@ -22,7 +22,7 @@ CELERY_TRIES = 16
 
 class Gateway(Blackhole):
     def switch_to(self, target):
-        self._target = target.split(":")
+        self.target = target
         self.hang_up()
 
 
@@ -96,7 +96,7 @@ def test_a_chain_continues_after_the_pages_of_a_proxy(chain_survives, node, name
 
 @full
 def test_a_worker_that_reconnects_waits_for_a_renewal(new_app, worker, token):
-    app = new_app(broker_url=f"{token.url}&timeout=2", task_ignore_result=True)
+    app = new_app(broker_url=f"{token.url}&timeout={STALL}", task_ignore_result=True)
     running = worker(app, "--without-heartbeat", pool="prefork")
     token.expire()
     for pid in children_of(running.process.pid):

@@ -11,7 +11,7 @@ from celery import chord, group
 from celery.exceptions import TaskRevokedError
 
 import wharf
-from support import SOON, children_of, until
+from support import SOON, STALL, children_of, until
 from wharf.celery import Refused
 from wharf.testing import Cluster
 
@@ -168,9 +168,9 @@ def test_a_new_worker_mingles(app, celery, worker):
 
 @full
 def test_a_solo_task_outlives_its_lease(app, worker, client, tasks):
-    client.create_queue(tasks, lease=2)
+    client.create_queue(tasks, lease=1.5 * STALL)
     workers = [worker(app, name=f"w{n}@test") for n in range(2)]
-    package = client.wait(tasks, app.send_task("hold_gil", [6]).id, timeout=SOON)
+    package = client.wait(tasks, app.send_task("hold_gil", [2 * STALL]).id, timeout=SOON)
     assert (package.state, package.attempts) == ("COMPLETED", 1)
     assert sum(each.output.count("<hold>") for each in workers) == 1
     app.send_task("echo", [1], countdown=3600)

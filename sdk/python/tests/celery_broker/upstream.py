@@ -9,12 +9,15 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 from celery.contrib.testing.worker import TestWorkController
+from celery.result import AsyncResult
+from celery.signals import task_received
 from redis_server import redis_server
 
 import wharf.celery
@@ -26,7 +29,7 @@ LOG_CHECKS = 500
 DIFFERENCES = {}
 """The tests that pass on Redis and must fail on Wharf, as `class::test`, with the reason. The manual must list each."""
 RACY = {"test_replaced_task_nesting_level_0"}
-"""The tests that fail with any broker if the worker receives their task before `delay` returns. They are retried."""
+"""The tests that fail with any broker if the worker receives their task before `delay` returns."""
 
 
 class TextTracebackHandler(TestWorkController.QueueHandler):
@@ -52,9 +55,24 @@ def pytest_collection_modifyitems(items):
     items[:] = items[int(os.environ["SHARD"]) :: SHARDS]
     for item in items:
         if item.name in RACY:
-            item.add_marker(pytest.mark.flaky(reruns=2))
+            item.fixturenames.append("receive_after_delay")
         if (reason := DIFFERENCES.get(item.nodeid.partition("::")[2])) and "wharf:" in os.environ["TEST_BROKER"]:
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+@pytest.fixture
+def receive_after_delay(monkeypatch):
+    """Holds the worker, which is a thread of this process, until the test waits for its result."""
+
+    def hold(**_):
+        is_waiting.wait()
+
+    is_waiting, get = threading.Event(), AsyncResult.get
+    monkeypatch.setattr(AsyncResult, "get", lambda *args, **options: is_waiting.set() or get(*args, **options))
+    task_received.connect(hold)
+    yield
+    is_waiting.set()
+    task_received.disconnect(hold)
 
 
 @pytest.fixture(autouse=True)

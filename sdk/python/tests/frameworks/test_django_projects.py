@@ -71,18 +71,21 @@ async def decorated():
 }
 ON_DEMAND = {
     "config/settings.py": """
+import support
+support.obey_time_out()
 SECRET_KEY, INSTALLED_APPS = "test", ["wharf.django"]
-TASKS = {"default": {"BACKEND": "wharf.django.backend.WharfBackend", "OPTIONS": {"task_timeout": 2}}}
+TASKS = {"default": {"BACKEND": "wharf.django.backend.WharfBackend", "OPTIONS": {"task_timeout": 3600}}}
 """,
     "config/jobs.py": """
-import os, wharf
+import os, support, wharf
 from django.tasks import task
 from wharf.django import task_options
 
 @task
 @task_options(backoff=10 * 86400)
 def fail(crash):
-    os._exit(1) if crash else wharf.current_delivery().wait_cancelled()
+    os._exit(1) if crash else support.time_out(wharf.current_delivery())
+    wharf.current_delivery().wait_cancelled()
 
 @task
 @task_options(no_retry_on=KeyError)
@@ -107,6 +110,7 @@ def test_async_tasks_run_on_the_loop_of_the_hooks(module, tmp_path, wharf_client
         assert wharf_client.call("default", kind=f"config.tasks.{name}", timeout=SOON)["value"] == [True, True]
 
 
+@pytest.mark.usefixtures("manual_timeouts")
 def test_a_task_that_only_a_child_has_imported_keeps_its_retries(module, tmp_path, wharf_client):
     write(tmp_path, ON_DEMAND)
     wharf_client.create_queue("default", backoff={"initial": 3600, "max": 3600})

@@ -12,7 +12,7 @@ from django.tasks import default_task_backend, signals
 
 import wharf
 from proxies import Blackhole
-from support import SOON, until
+from support import HOUR, SOON, STALL, time_out, until
 
 
 @pytest.fixture
@@ -99,12 +99,12 @@ def test_one_signal_with_the_stored_status(endings, new_worker, wharf_client, ho
 
 @pytest.mark.parametrize("retention", [0, 10])
 @pytest.mark.parametrize("limit", ["task_timeout", "max_run"])
-def test_a_time_limit(endings, new_worker, wharf_client, limit, retention):
+def test_a_time_limit(endings, new_worker, wharf_client, manual_timeouts, limit, retention):
     wharf_client.create_queue("dead")
-    max_run = 1 if limit == "max_run" else None
+    max_run = STALL if limit == "max_run" else None
     wharf_client.update_queue("mail", max_run=max_run, dead_letter_queue="dead", keep_finished_count=retention)
-    result = endings.end.enqueue(how="timeout")
-    with new_worker(task_timeout=None if max_run else 1).background():
+    result = endings.end.enqueue(how="max_run" if max_run else "timeout")
+    with new_worker(task_timeout=None if max_run else HOUR).background():
         until(lambda: endings.recorded(result))
     assert endings.recorded(result) == [["FAILED", 2]]
 
@@ -306,18 +306,19 @@ def test_a_receiver_is_part_of_the_attempt(endings, new_worker, wharf_client, ho
 
 @pytest.mark.parametrize("pool", ["thread"])
 @pytest.mark.parametrize("cause", ["exception", "rejected child", "timeout"])
-def test_a_failure_after_a_signalled_success(endings, new_worker, cause):
+def test_a_failure_after_a_signalled_success(endings, new_worker, manual_timeouts, cause):
     @contextmanager
     def fail(delivery):
         yield
         if cause == "exception":
             raise ConnectionError
         if cause == "timeout":
+            time_out(delivery)
             delivery.wait_cancelled()
         else:
             delivery.add_child("missing")
 
-    with new_worker(middleware=[fail], task_timeout=1 if cause == "timeout" else None).background():
+    with new_worker(middleware=[fail], task_timeout=HOUR if cause == "timeout" else None).background():
         assert stored(result := endings.end.enqueue(how="success")) == ["FAILED", 2]
     assert endings.recorded(result) == [["SUCCESSFUL", 1], ["SUCCESSFUL", 2], ["FAILED", 2]]
 

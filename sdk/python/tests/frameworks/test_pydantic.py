@@ -5,6 +5,7 @@ import json
 import random
 import traceback
 from datetime import date, timedelta
+from decimal import Decimal
 from typing import Annotated, Any, Literal
 from uuid import UUID, uuid4
 
@@ -30,6 +31,8 @@ from round_trips import (
     returning,
 )
 from support import SOON, until
+from wharf._tasks.codec import codec_for
+from wharf._tasks.exact_json import loads
 from wharf.testing import run_handler, run_task
 
 
@@ -180,13 +183,11 @@ def test_set_fields_pass_through_a_cluster(node, client, queue):
         assert set_fields(relay.delay(patches, 0).result(SOON)) == set_fields(patches[1:])
 
 
-def test_a_large_call_is_a_duplicate_of_the_one_that_0_5_0_sent(node, client, queue):
-    task, patches = wharf.App(node.addr).task(set_fields, queue=queue), many_patches()
-    payload = {"patches": [patch.model_dump(mode="json", by_alias=True) for patch in patches]}
-    client.submit(queue, payload, id="a", kind=task.name)
-    assert task.options(id="a").delay(patches).duplicate
+def test_a_large_call_with_an_id_can_be_repeated(node, queue):
+    task, patches = wharf.App(node.addr).task(set_fields, queue=queue).options(id="a"), many_patches()
+    assert [task.delay(patches).duplicate for _ in range(2)] == [False, True]
     with pytest.raises(wharf.IdConflict):
-        task.options(id="a").delay(patches[1:])
+        task.delay(patches[1:])
 
 
 def test_the_callback_of_a_named_batch_and_a_schedule_keep_the_set_fields(node, client, queue, stack):
@@ -208,7 +209,7 @@ def test_the_callback_of_a_named_batch_and_a_schedule_keep_the_set_fields(node, 
     assert received == [{"is_admin"}] * 2
 
 
-def test_a_step_is_stored_as_a_worker_of_0_5_0_expects(node, client, queue):
+def test_a_stored_step_is_json_with_an_unchanged_content_type(node, client, queue):
     app, patch = wharf.App(node.addr), Patch()
 
     @app.task(queue=queue)
@@ -401,3 +402,21 @@ def test_a_field_gives_its_default_to_a_call_that_is_stored_as_written():
         return [a, b, tenant]
 
     assert [run_task(task), run_task(task, 7), run_task(task, b=7)] == [[1, 2, "t"], [7, 2, "t"], [1, 7, "t"]]
+
+
+RATE = "1.123456789012345678"
+
+
+def test_a_model_gets_exact_numbers():
+    price = (Decimal, pydantic.Field(alias="unitPrice"))
+    model = pydantic.create_model("Offer", price=price, wait=(timedelta, ...), weight=(float, ...))
+    offer = codec_for(model).load(loads(b'{"unitPrice": %s, "wait": 1.50, "weight": 1.10}' % RATE.encode()))
+    assert (offer.price, offer.wait, offer.weight) == (Decimal(RATE), timedelta(seconds=1.5), 1.1)
+    assert codec_for(Annotated[Decimal, pydantic.Field(gt=0)]).load(loads(RATE.encode())) == Decimal(RATE)
+
+
+def test_a_model_that_rejects_the_exact_number_gets_a_float():
+    rounded = Annotated[Decimal, pydantic.BeforeValidator(lambda price: round(price, 2))]
+    cents = Annotated[Decimal, pydantic.Field(decimal_places=2)]
+    assert codec_for(rounded).load(loads(b"19.90")) == Decimal("19.9")
+    assert codec_for(cents).load(loads(b"19.899999999999999")) == Decimal("19.9")

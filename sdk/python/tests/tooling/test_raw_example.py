@@ -65,9 +65,11 @@ def test_prefetch_follows_the_handler(node, client, queue, raw):
     client.submit_many(NewPackage(queue) for _ in range(300))
     worker = raw(WORKER, node.addr, QUEUE=queue)
     until(lambda: client.get_queue(queue).stats.completed == 300)
-    assert client.list_workers(queue)[0].max_in_flight > 3
+    # A stall lowers the credit until further packages have been quick.
+    until(lambda: client.list_workers(queue)[0].max_in_flight > 3 or not client.call(queue), "a higher credit")
+    started = worker.output.count("started")
     client.submit_many(NewPackage(queue, 3600, kind="sleep") for _ in range(100))
-    worker.expect("started", 301)
+    worker.expect("started", started + 1)
     until(lambda: client.get_queue(queue).stats.leased <= 3, "the surplus to be released")
 
 

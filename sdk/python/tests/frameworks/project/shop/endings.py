@@ -9,7 +9,7 @@ from pathlib import Path
 from django.tasks import signals, task
 
 import wharf
-from support import until
+from support import time_out, until
 from wharf.django.models import OutboxRow
 
 from .queues import app
@@ -21,6 +21,7 @@ DECIDED_BY_THE_CLUSTER = (
     "rejected suspension",
     "limit lowered",
     "timeout",
+    "max_run",
     "crash",
     "crashing receiver",
     "slow clean-up",
@@ -125,10 +126,11 @@ def end(how):
             return os.waitpid(os.fork() or sys.exit(0), 0)[1]
         case "slow clean-up":
             delivery.step("start", int)
-            app.client.cancel("mail", delivery.id, graceful=True, deadline=3)
+            app.client.cancel("mail", delivery.id, graceful=True, deadline=3600)
             try:
                 delivery.sleep("wait", 3600)
             except wharf.Cancelled:
+                app.client.cancel("mail", delivery.id, graceful=True, deadline=0.001)
                 return delivery.wait_cancelled()
         case "racing receiver":
             return delivery.step("step", int)
@@ -149,5 +151,8 @@ def end(how):
             delivery.undo("refund", int, "1" if how == "rollback" else "not a number")
             raise wharf.RollBack("no address")
         case "timeout":
+            time_out(delivery)
+            return delivery.wait_cancelled()
+        case "max_run":
             return delivery.wait_cancelled()
     raise ConnectionError
