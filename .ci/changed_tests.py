@@ -9,9 +9,11 @@ definitions. A definition counts as used if its name occurs as a word, so the li
 """
 
 import ast
+import io
 import re
 import subprocess
 import sys
+import tarfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
@@ -34,8 +36,14 @@ class Definition:
         return set(re.findall(r"\w+", self.text))
 
 
-def git(*args: str) -> str:
-    return subprocess.run(["git", *args], check=True, stdout=subprocess.PIPE, text=True, errors="replace").stdout
+def git(*args: str) -> bytes:
+    return subprocess.run(["git", *args], check=True, stdout=subprocess.PIPE).stdout
+
+
+def read_release(release: str, paths: tuple[str, ...]) -> dict[str, str]:
+    with tarfile.open(fileobj=io.BytesIO(git("archive", release, *paths))) as archive:
+        files = {each.name: archive.extractfile(each) for each in archive if each.isfile()}
+        return {name: file.read().decode(errors="replace") for name, file in files.items() if file}
 
 
 def split_python(source: str) -> Iterator[tuple[str, str]]:
@@ -54,7 +62,7 @@ def split_python(source: str) -> Iterator[tuple[str, str]]:
 
 def split_go(source: str) -> Iterator[tuple[str, str]]:
     """A method is part of its type."""
-    for text in re.split(r"(?m)^(?=(?:func|type|var|const) )", re.sub(r"(?m)^//.*\n", "", source))[1:]:
+    for text in re.split(r"(?m)^(?=(?:func|type|var|const) )", source)[1:]:
         found = re.match(r"func \((?:\w+ )?\*?(\w+)|\w+ (\w+)", text)
         names = [found[1] or found[2]] if found else re.findall(r"(?m)^\t(\w+)", text)
         for name in names:
@@ -62,8 +70,10 @@ def split_go(source: str) -> Iterator[tuple[str, str]]:
 
 
 def definitions(path: str, source: str) -> list[Definition]:
-    split = {".py": split_python, ".go": split_go}.get(Path(path).suffix)
-    return [Definition(path, *each) for each in (split(source) if split else [("", source)])]
+    if path.endswith(".py"):
+        return [Definition(path, *each) for each in split_python(source)]
+    code = re.sub(r"(?m)^[ \t]*(//.*)?\n", "", source)
+    return [Definition(path, *each) for each in (split_go(code) if path.endswith(".go") else [("", code)])]
 
 
 def stem(path: str) -> str:
@@ -110,13 +120,13 @@ def mentions(text: str, path: str) -> bool:
 
 def main(release: str, *paths: str) -> None:
     def changed_files(*paths: str) -> list[str]:
-        return git("diff", "--no-renames", "--diff-filter=a", "--name-only", release, "--", *paths).splitlines()
+        names = git("diff", "--no-renames", "--diff-filter=a", "--name-only", release, "--", *paths)
+        return names.decode().splitlines()
 
     files, inputs = changed_files(*paths), changed_files(*INPUTS)
     if not files and not inputs:
         return
-    names = git("grep", "--files-with-matches", "", release, "--", *paths).splitlines()
-    sources = {name.partition(":")[2]: git("show", name) for name in names}
+    sources = read_release(release, paths)
     released = {path: definitions(path, source) for path, source in sources.items()}
     words = {path: set(re.findall(r"\w+", source)) for path, source in sources.items()}
     changed: set[Definition] = set()
