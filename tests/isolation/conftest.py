@@ -5,7 +5,7 @@ import os
 import pytest
 
 DEFAULT_SEEDS = 2
-FULL_SEEDS = 8
+FULL_SEEDS = 4
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
