@@ -416,10 +416,9 @@ async fn a_refusal_after_an_unknown_attempt_stays_unknown() {
     assert!(error.is_unknown());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_connection_has_a_known_outcome() {
-    let client =
-        Client::builder(CLOSED_ADDR).timeout(Duration::from_millis(100)).build().expect("the address is valid");
+    let client = memory::Memory::default().client("closed:1");
     let error = client.submit(NewPackage::new("jobs", "x")).await.expect_err("nothing listens");
     assert!(error.is_unavailable() && !error.is_unknown(), "{error}");
 }

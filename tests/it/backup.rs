@@ -115,7 +115,7 @@ async fn a_purge_is_undone_and_a_bad_backup_is_refused() {
         sh(&ctx, &format!("wharf backup restore {file} --data-dir new")).await.fails(3);
     }
     ctx.cluster.freeze(1).unwrap();
-    sh(&ctx, "wharf backup create b --timeout 1s").await.fails(75);
+    sh(&ctx, "wharf backup create b --timeout 10s").await.fails(75);
     sh(&ctx, "cmp b good && ! ls -d .wharf-backup-* new").await.ok();
 }
 

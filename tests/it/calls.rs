@@ -144,20 +144,25 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
 }
 
 /// A call's package is cancelled when the call times out or is dropped.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_abandoned_call_is_cancelled() {
     let ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
-    let late = NewPackage::new(QUEUE, "").with_id("late");
-    // The timeout is long enough for the package to reach the cluster even on a briefly stalled machine.
-    let error = ctx.client.call_package(late, Duration::from_secs(3)).await.unwrap_err();
+    let begin = async |id: &str| {
+        let (client, package) = (ctx.client.clone(), NewPackage::new(QUEUE, "").with_id(id));
+        let call = tokio::spawn(async move { client.call_package(package, WITHIN).await });
+        let there = || async { ctx.client.get_package(QUEUE, id).await.ok() };
+        wharf_testkit::wait::until("the call's package", SOON, there).await.unwrap();
+        call
+    };
+    // The timeout passes only once the package has reached the cluster.
+    let late = begin("late").await;
+    tokio::time::pause();
+    tokio::time::advance(WITHIN).await;
+    tokio::time::resume();
+    let error = late.await.unwrap().unwrap_err();
     assert!(error.is_timeout(), "{error}");
-    let client = ctx.client.clone();
-    let dropped = NewPackage::new(QUEUE, "").with_id("dropped");
-    let call = tokio::spawn(async move { client.call_package(dropped, WITHIN).await });
-    let there = || async { ctx.client.get_package(QUEUE, "dropped").await.ok() };
-    wharf_testkit::wait::until("the call's package", SOON, there).await.unwrap();
-    call.abort();
+    begin("dropped").await.abort();
     for id in ["late", "dropped"] {
         let package = ctx.client.wait_package(QUEUE, id, SOON).await.unwrap();
         assert_eq!(package.state(), State::Cancelled, "{package:?}");
@@ -170,7 +175,7 @@ async fn the_package_of_a_killed_caller_expires() {
     let ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let mut command = tokio::process::Command::new(binary());
-    command.args(["call", QUEUE, "--within", "3s"]).env("WHARF_ADDR", ctx.cluster.addrs()).kill_on_drop(true);
+    command.args(["call", QUEUE, "--within", "15s"]).env("WHARF_ADDR", ctx.cluster.addrs()).kill_on_drop(true);
     let mut caller = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("start the process");
     let there = || async { ctx.client.list_packages(QUEUE).page().await.ok()??.pop() };
     let package = wharf_testkit::wait::until("the call's package", SOON, there).await.unwrap();

@@ -326,12 +326,12 @@ async fn cluster_commands() {
 
     let down = ctx.cluster.follower().await.unwrap();
     ctx.cluster.kill(down).await.unwrap();
-    assert!(wharf(addrs, &["cluster", "status", "--timeout", "2s"]).await.fails(3).contains(&format!("node {down}")));
-    wharf(addrs, &["check", "--timeout", "2s"]).await.fails(3);
+    assert!(wharf(addrs, &["cluster", "status", "--timeout", "10s"]).await.fails(3).contains(&format!("node {down}")));
+    wharf(addrs, &["check", "--timeout", "10s"]).await.fails(3);
 
     let other = ctx.cluster.follower().await.unwrap();
     ctx.cluster.kill(other).await.unwrap();
-    wharf(addrs, &["queue", "show", QUEUE, "--timeout", "2s"]).await.fails(75);
+    wharf(addrs, &["queue", "show", QUEUE, "--timeout", "10s"]).await.fails(75);
     ctx.cluster.restart_all().await.unwrap();
     wharf(addrs, &["check"]).await.ok();
 }
@@ -348,7 +348,7 @@ async fn an_unreachable_cluster_fails_fast_unless_a_timeout_is_given() {
         assert!(ran.contains(part), "{part} in: {ran}");
     }
     // With `--timeout`, the command waits for the cluster to start.
-    let patient = wharf(addrs, &["queue", "show", QUEUE, "--timeout", "15s"]);
+    let patient = wharf(addrs, &["queue", "show", QUEUE, "--timeout", "60s"]);
     let restart = async {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         ctx.cluster.restart_all().await.unwrap();

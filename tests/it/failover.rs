@@ -75,7 +75,7 @@ async fn a_killed_leader_is_replaced_without_waiting_for_the_election_timeout() 
     let _claim = Claim::exclusive();
     let mut options = wharf_testkit::cluster::Options::new(super::harness::binary());
     options.configure = std::sync::Arc::new(|config| {
-        (config.raft.election_min, config.raft.election_max) = (Duration::from_secs(2), Duration::from_secs(3));
+        (config.raft.election_min, config.raft.election_max) = (Duration::from_secs(10), Duration::from_secs(12));
     });
     let mut ctx = TestContext::with(options).await;
     ctx.cluster.check_agreement().await.unwrap();

@@ -328,7 +328,7 @@ async fn membership_commands() {
     let ready = wait::until("the node to report why it waits", SOON, is_waiting).await.unwrap();
     assert_eq!((ready.leader, ready.members.len()), (0, 0));
     assert_eq!(ready.waiting, format!("waiting to be added: wharf cluster add-node 2 --peer {peer}"));
-    let waits = wharf(ctx.cluster.addr(2).unwrap(), &["queue", "list", "--timeout", "2s"]).await;
+    let waits = wharf(ctx.cluster.addr(2).unwrap(), &["queue", "list", "--timeout", "10s"]).await;
     waits.fails(75);
 
     let err = wharf(&addr, &["cluster", "add-node", "2", "--peer", "127.0.0.1:1"]).await;

@@ -464,7 +464,7 @@ async fn sigterm_stops_a_persister_that_waits_for_its_destination() {
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let log = ctx.cluster.dir().join("persist.log");
     let to = format!("wharf://{}/archive", other.cluster.addrs());
-    let args = ["persist", "--queue", QUEUE, "--to", &to, "--count", "1", "--timeout", "1s"];
+    let args = ["persist", "--queue", QUEUE, "--to", &to, "--count", "1", "--timeout", "10s"];
     let mut persister = Background::start(&ctx.cluster.addrs(), &args, &log);
     persister.wait_for_log("through queue jobs").await;
     other.cluster.kill_all().await.unwrap();

@@ -126,20 +126,27 @@ async fn probe(probes: &Probes, path: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_whose_handler_blocks_past_its_lease_is_stuck_until_that_returns() {
     let ctx = TestContext::new().await;
-    let (lease, max_attempts) = (duration(Duration::from_secs(1)), Some(1));
+    let (lease, max_attempts) = (duration(Duration::from_secs(3_600)), Some(1));
     ctx.queue(QUEUE, QueueSettings { lease, max_attempts, ..Default::default() }).await;
     let (probes, client) = (Probes::serve("127.0.0.1:0").await.unwrap(), &ctx.client);
     let worker = client.worker([QUEUE]).auto_extend(false).cancel_grace(Duration::ZERO).probes(&probes);
     assert_eq!(probe(&probes, "/readyz").await, "503 disconnected");
     let (unblock, blocked) = std::sync::mpsc::sync_channel::<()>(1);
     let blocked = std::sync::Arc::new(std::sync::Mutex::new(blocked));
+    let (started, mut running) = tokio::sync::mpsc::channel(2);
     let worker = tokio::spawn(worker.run(move |_: Delivery| {
-        let blocked = blocked.clone();
-        async move { Ok::<_, Failure>(_ = tokio::task::block_in_place(|| blocked.lock().unwrap().recv())) }
+        let (blocked, started) = (blocked.clone(), started.clone());
+        async move {
+            started.try_send(()).unwrap();
+            Ok::<_, Failure>(_ = tokio::task::block_in_place(|| blocked.lock().unwrap().recv()))
+        }
     }));
+    // The lease ends only once the handler has started.
+    client.submit(NewPackage::new(QUEUE, "x").with_id("blocks")).await.unwrap();
+    running.recv().await.unwrap();
     let sh = async |script: String| shell(&ctx.cluster.addrs(), ctx.cluster.dir(), &script).await;
     let shown = sh(format!(
-        "wharf submit {QUEUE} x --id blocks; until wharf worker list | grep -q STUCK; do sleep 0.1; done
+        "wharf cancel {QUEUE} blocks; until wharf worker list | grep -q STUCK; do sleep 0.1; done
         wharf submit {QUEUE} x --id next; wharf explain {QUEUE} next; ! wharf doctor"
     ))
     .await;

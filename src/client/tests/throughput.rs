@@ -1,5 +1,6 @@
 //! High-throughput features: submit callbacks, inline handlers, batch sizes and the submit window.
 
+use super::memory::Memory;
 use super::*;
 
 #[tokio::test]
@@ -124,17 +125,18 @@ async fn a_panicking_callback_does_not_affect_others() {
     next.await.expect("accepted");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_package_times_out_while_others_are_answered() {
-    let fake = Fake::start().await;
+    let net = Memory::default();
+    let fake = net.node("node:1");
     // One package per request, so that the others get their own responses.
-    let submitter = fake.client().submitter().batch(1).timeout(Duration::from_millis(500)).build();
+    let submitter = net.client(&fake.addr).submitter().batch(1).timeout(Duration::from_millis(500)).build();
     let mut ignored = submitter.submit(NewPackage::new(IGNORED, "x")).await.expect("a slot is free");
     let outcomes = async {
         loop {
             let other = submitter.submit(NewPackage::new("jobs", "x")).await.expect("a slot is free");
-            // On a busy machine, this one may time out too.
-            let _ = other.await;
+            other.await.expect("the node answers it");
+            tokio::time::sleep(Duration::from_millis(10)).await;
             if let Some(outcomes) = futures::FutureExt::now_or_never(&mut ignored) {
                 return outcomes;
             }

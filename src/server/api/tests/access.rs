@@ -20,7 +20,9 @@ pub async fn call<Q: Unary>(node: &Node, token: &str, request: Q) -> Result<Q::R
     let mut grpc = tonic::client::Grpc::new(node.channel.clone());
     grpc.ready().await.expect("a connection");
     let message = Bytes::from(request.encode_to_vec());
-    let request = if token.is_empty() { Request::new(message) } else { authorized(message, token) };
+    let mut request = if token.is_empty() { Request::new(message) } else { authorized(message, token) };
+    // Without one, the node would end a large change at its default deadline.
+    request.set_timeout(Duration::from_secs(300));
     let response = grpc.unary(request, Q::PATH.parse().unwrap(), Raw).await?;
     Ok(prost::Message::decode(response.into_inner()).expect("a response"))
 }

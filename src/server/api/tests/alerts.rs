@@ -147,7 +147,7 @@ async fn many_refused_submits_are_counted_in_few_firings() {
     assert!(fired <= seconds + 5, "{fired} firings in {seconds} s");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn an_unmonitored_refusal_does_not_wait_for_other_reports() {
     let mut node = single().await;
     for queue in ["ops", "jobs", "other"] {
@@ -160,8 +160,7 @@ async fn an_unmonitored_refusal_does_not_wait_for_other_reports() {
         (node.packages.clone(), v1::SubmitRequest { packages: vec![bad("jobs")], atomic: false });
     let monitored = tokio::spawn(async move { packages.submit(request).await });
     eventually("its report is in flight", async || node.raft.status().metrics.proposals_in_flight > 0).await;
-    let soon = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS) / 2;
-    let other = timeout(soon, node.submit(vec![bad("other")])).await.expect("it does not wait");
+    let other = with_stopped_clock(node.submit(vec![bad("other")])).await;
     refused(other, Code::InvalidArgument, "BAD_FIELD");
     assert!(!monitored.is_finished(), "the error waits until its report is committed");
     node.disk.hang(false);
@@ -323,7 +322,6 @@ async fn a_webhook_is_retried_until_it_succeeds() {
 async fn concurrent_webhook_calls_are_limited() {
     const LIMIT: usize = limits::NOTIFY_IN_FLIGHT as usize;
     let node = single().await;
-    let counts = node.notify();
     let hook = Hook::new(0).await;
     // Each alert has only a share of the calls.
     for number in 0..2 * LIMIT {
@@ -333,6 +331,8 @@ async fn concurrent_webhook_calls_are_limited() {
             .unwrap();
         node.test(&name).await.unwrap();
     }
+    // The calls start together, or the first would time out while the alerts are created.
+    let counts = node.notify();
     eventually("the limit is reached", async || hook.shared.waiting.load(Ordering::SeqCst) == LIMIT).await;
     hook.shared.responses.add_permits(1_000);
     eventually("all are delivered", async || counts.delivered() == 2 * LIMIT as u64).await;

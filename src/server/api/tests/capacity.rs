@@ -406,10 +406,11 @@ async fn a_call_beyond_the_stream_limit_waits_for_a_free_stream() {
         tokio::spawn(async move { packages.wait_package(request).await })
     };
     let one = waits("a");
-    let others: Vec<_> = (1..LIMIT).map(|_| waits("b")).collect();
-    // An unoptimized build on a busy machine needs long for so many calls.
-    for part in 1..=8 {
-        eventually("a connection full of calls", async || node.dispatch.waiters() >= LIMIT * part / 8).await;
+    // A call has a deadline until it begins to wait, so only a few are started at once.
+    let mut others = Vec::new();
+    for waiting in (128..=LIMIT).step_by(128) {
+        others.resize_with(waiting - 1, || waits("b"));
+        eventually("the calls wait", async || node.dispatch.waiters() == waiting).await;
     }
     let mut packages = node.packages.clone();
     let get = v1::GetPackageRequest { queue: "jobs".into(), id: "b".into(), ..Default::default() };

@@ -93,7 +93,6 @@ async fn only_the_counted_packages_of_a_group_are_purged_or_retried() {
 }
 
 #[tokio::test]
-#[ignore = "needs an optimized build, because a scan ends after two seconds"]
 async fn a_list_of_failures_is_bounded_and_a_purge_is_not() {
     let cluster = Secured::start(1).await;
     cluster.queues(&["dead", "small"]).await;
@@ -115,7 +114,8 @@ async fn a_list_of_failures_is_bounded_and_a_purge_is_not() {
     for first in (0..total).step_by(1000) {
         cluster.submit(ADMIN, (first..first + 1000).map(letter).collect()).await.unwrap();
     }
-    let listed = cluster.call(ADMIN, v1::ListFailuresRequest::default()).await.unwrap();
+    // A list is also bounded by time, which would make its counts depend on the machine.
+    let listed = with_stopped_clock(cluster.call(ADMIN, v1::ListFailuresRequest::default())).await.unwrap();
     assert!(listed.partial && listed.groups.len() == limits::MAX_FAILURE_GROUPS);
     assert_eq!([0, 1].map(|at| (listed.groups[at].count, listed.groups[at].partial)), [(150, false), (67, true)]);
     let purge = v1::PurgeFailuresRequest { selector: selector("dead", None, 0), validate_only: false };

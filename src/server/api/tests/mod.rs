@@ -61,7 +61,7 @@ use crate::raft::types::Member;
 use crate::{dispatch, raft};
 
 /// The timeout for anything that should happen promptly.
-const WAIT: Duration = Duration::from_secs(20);
+const WAIT: Duration = Duration::from_secs(60);
 
 /// A data directory on a simulated disk.
 fn claim(disk: &SimDisk, node: u64) -> LockedDir {
@@ -176,7 +176,9 @@ async fn start(
     let peers = raft::peer_server::configure(Server::builder())
         .add_routes(api.routes(Mode::Peer).add_service(started.peer))
         .serve_with_incoming_shutdown(incoming(peer), stop.clone().cancelled_owned());
+    // A stalled machine must not close the test's connection by delaying the answer to a ping.
     let clients = server()
+        .http2_keepalive_interval(None)
         .add_routes(api.routes(Mode::Client))
         .serve_with_incoming_shutdown(incoming(client), stop.clone().cancelled_owned());
     tokio::spawn(peers);
@@ -408,6 +410,21 @@ async fn refused_late<T>(mut send: impl AsyncFnMut() -> Result<T, Status>) -> St
             return status;
         }
     }
+}
+
+/// Runs `work` while the clock stands still, so that no deadline passes however slow the machine is. It must not wait for a timer,
+/// and needs a single-threaded runtime.
+async fn with_stopped_clock<T>(work: impl Future<Output = T>) -> T {
+    // A paused clock skips to the next timer whenever the runtime is idle, unless a blocking task is running.
+    let (_running, ended) = std::sync::mpsc::sync_channel::<()>(0);
+    let watchdog = tokio::task::spawn_blocking(move || ended.recv_timeout(Duration::from_secs(300)));
+    tokio::time::pause();
+    let output = tokio::select! {
+        output = work => output,
+        _ = watchdog => panic!("it waits for a timer"),
+    };
+    tokio::time::resume();
+    output
 }
 
 /// Polls until the condition holds.

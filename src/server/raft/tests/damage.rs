@@ -37,14 +37,18 @@ async fn with_damage_in(damaged: &str) -> (Cluster, u64) {
     propose(&leader, submit("applied", 100)).await.unwrap();
     cluster.kill((1..=3).find(|other| ![node, lagging].contains(other)).unwrap()).await;
     // The payload follows the id and fills some pages. Otherwise the next flush would write the damaged page again.
-    let pending = leader.propose(Lane::Settle, submit("pending", 20_000), Duration::from_millis(500)).await;
-    assert!(matches!(pending, Err(ProposeError::Unknown { .. })), "{pending:?}");
+    let (disk, log) = (cluster.stores[node as usize - 1].disk.clone(), Path::new("/data/log/0000000001.wal"));
+    let find = |bytes: &[u8], text: &str| bytes.windows(text.len()).position(|window| window == text.as_bytes());
+    tokio::select! {
+        ended = leader.propose(Lane::Settle, submit("pending", 20_000), WAIT) => panic!("it has no quorum: {ended:?}"),
+        _ = eventually("the entry on disk", || find(&disk.content(log)[..64 << 10], "pending").ok_or(())) => {}
+    }
     // The restart empties the log's cache.
     drop(leader);
     cluster.kill(node).await;
     cluster.start(node).await;
-    cluster.stores[node as usize - 1].disk.damage(Path::new("/data/log/0000000001.wal"), |bytes| {
-        let at = bytes.windows(damaged.len()).position(|window| window == damaged.as_bytes()).unwrap();
+    disk.damage(log, |bytes| {
+        let at = find(bytes, damaged).unwrap();
         bytes[at] ^= 1;
     });
     cluster.start(lagging).await;

@@ -33,7 +33,7 @@ mod membership;
 mod payloads;
 mod snapshots;
 
-pub(super) const WAIT: Duration = Duration::from_secs(20);
+pub(super) const WAIT: Duration = Duration::from_secs(60);
 
 /// A node's disk, which survives when the node is killed.
 #[derive(Clone)]
@@ -85,7 +85,7 @@ pub(super) struct Cluster {
 
 /// Long election timeouts, so that a pause on a busy machine causes no election. Fast failover still detects a dead leader.
 pub(crate) fn patient() -> Tuning {
-    Tuning { election_min_ms: 1_000, election_max_ms: 1_500, ..Tuning::default() }
+    Tuning { election_min_ms: 5_000, election_max_ms: 7_000, ..Tuning::default() }
 }
 
 /// An address that stays free until its node binds it. The port is below the ephemeral range, and is returned only once.
