@@ -34,6 +34,8 @@ from .errors import Error, UsageError
 
 READY_SECONDS = 60
 _START_ATTEMPTS = 3
+# The first is short, because a frozen node never answers.
+_FIRST_STATUS_SECONDS, _MAX_STATUS_SECONDS = 0.5, 8.0
 # Below the range from which the kernel picks the ports of outgoing connections, so a stopped node's port stays free.
 _PORTS = range(10_000, 32_000)
 
@@ -149,17 +151,18 @@ class Cluster:
 
     def leader(self) -> int:
         """Waits until a node leads, and returns its number."""
-        deadline = monotonic() + READY_SECONDS
+        deadline, timeout = monotonic() + READY_SECONDS, _FIRST_STATUS_SECONDS
         while monotonic() < deadline:
-            terms = {}
+            statuses = {}
             for node, process in self._processes.items():
                 if process.poll() is not None:
                     raise Error(f"node {node} exited with status {process.returncode}:\n{self.log(node)[-2000:]}")
                 with suppress(Error):
-                    if (status := self._status(node)).leader == node:
-                        terms[status.term] = node
-            if terms:
+                    statuses[node] = self._status(node, timeout)
+            if terms := {status.term: node for node, status in statuses.items() if status.leader == node}:
                 return terms[max(terms)]
+            if not statuses:  # On a busy machine, a connection can take longer than the timeout.
+                timeout = min(2 * timeout, _MAX_STATUS_SECONDS)
             time.sleep(0.02)
         raise Error(f"no node became the leader within {READY_SECONDS}s")
 
@@ -190,11 +193,12 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _status(self, node: int) -> proto.GetStatusResponse:
+    def _status(self, node: int, timeout: float) -> proto.GetStatusResponse:
         # Not a Client, which would take credentials for another cluster from the environment.
         config = Config([self.address(node)], self.token, ca=self.ca, tls=bool(self.token), follow_leader=False)
         with closing(Nodes(config)) as nodes:
-            return run(invoke(Context(nodes, 0.5), proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
+            context = Context(nodes, timeout)
+            return run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
 
     def _choose_ports(self) -> None:
         ports: set[int] = set()
