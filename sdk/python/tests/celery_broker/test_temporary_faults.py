@@ -87,7 +87,9 @@ def test_a_chain_continues_after_a_late_renewal(chain_survives, token, pool):
     chain_survives(token.url, pool, token.expire, token.renew, token.refusals)
 
 
-def test_a_chain_continues_after_the_pages_of_a_proxy(chain_survives, node, namespace, stack):
+def test_a_chain_continues_after_the_pages_of_a_proxy(chain_survives, namespace, stack):
+    node = stack.enter_context(Cluster())
+    node.run("cluster", "set", "--session-grace=10m")  # The outage lasts for a number of tries, however long they take.
     gateway = stack.enter_context(Gateway(node.addr))
     pages = stack.enter_context(ErrorPages([404] * 1000, wharf.proto.GetStatusResponse()))
     url = f"wharf://{gateway.addr}/{namespace}?follow_leader=false"
