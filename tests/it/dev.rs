@@ -18,7 +18,7 @@ async fn chaos_repeats_handlers_and_reports_when_it_is_stopped_during_a_fault() 
     let port = 15_000 + std::process::id() % 100 * 30;
     let mut dev = Command::new(binary());
     dev.args(["dev", "--chaos", "--seed", "1", "--redeliver", "100%", "--port", &port.to_string()]);
-    let mut dev = dev.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut dev = dev.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
     let (mut lines, mut text) = (BufReader::new(dev.stdout.take().unwrap()), String::new());
     let mut expect = async |part: &str| {
         while !text.contains(part) {
