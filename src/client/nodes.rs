@@ -55,6 +55,8 @@ pub(super) struct Nodes {
     tasks: Mutex<HashMap<Task, Outcome>>,
     /// The time over which a large fleet spreads its reconnects; see `worker::spread`. Timeouts and ping intervals grow with it.
     pub fleet_window: Mutex<Duration>,
+    /// How long the next handshake may take. It grows until a connection succeeds.
+    handshake_limit: Mutex<Duration>,
     /// When the last leader probe started.
     last_probe: Mutex<Option<Instant>>,
     /// The cluster's id, once a node has returned it.
@@ -92,6 +94,7 @@ impl Nodes {
             book: Mutex::new(AddressBook::new(addrs)),
             tasks: Mutex::default(),
             fleet_window: Mutex::default(),
+            handshake_limit: Mutex::new(dial::HANDSHAKE),
             last_probe: Mutex::new(None),
             cluster: Mutex::new(None),
             was_accepted: Default::default(),

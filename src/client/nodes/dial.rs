@@ -27,6 +27,8 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const CONNECT: Duration = Duration::from_millis(limits::CLIENT_CONNECT_MS);
 /// The attempt continues for this long. Starting again would put it at the end of a busy node's queue.
 pub(super) const HANDSHAKE: Duration = Duration::from_millis(limits::TLS_HANDSHAKE_MS);
+/// After a handshake has timed out, the next one gets twice as long, up to this.
+pub(super) const MAX_HANDSHAKE: Duration = HANDSHAKE.saturating_mul(4);
 
 type Connecting = BoxFuture<'static, std::io::Result<TokioIo<BoxStream>>>;
 
@@ -78,8 +80,19 @@ impl Nodes {
             return Ok(node.clone());
         }
         let target = addr.to_owned();
-        let open = |nodes: Arc<Self>| async move { within(HANDSHAKE, &target, nodes.open(&target)).await };
+        let open = |nodes: Arc<Self>| async move { nodes.open_within_limit(&target).await };
         within(timeout, addr, self.join(Task::Connect(addr.to_owned()), open)).await
+    }
+
+    async fn open_within_limit(&self, addr: &str) -> Result<Node, Error> {
+        let (limit, began) = (*self.handshake_limit.lock(), Instant::now());
+        let opened = within(limit, addr, self.open(addr, limit)).await;
+        if opened.is_ok() {
+            *self.handshake_limit.lock() = HANDSHAKE;
+        } else if began.elapsed() >= limit {
+            *self.handshake_limit.lock() = MAX_HANDSHAKE.min(2 * limit);
+        }
+        opened
     }
 
     /// Returns `node` with a connection that has capacity for another stream or wait. A proxy limits the streams of a
@@ -91,7 +104,7 @@ impl Nodes {
         let mut carriers = [main.clone()].into_iter().chain(extra.iter().filter_map(Weak::upgrade));
         let carrier = carriers.find(|carrier| Arc::strong_count(carrier) <= limits::CLIENT_LONG_CALLS_PER_CONNECTION);
         let carrier = carrier.unwrap_or_else(|| {
-            let connector = self.connector(&node.addr, Link::default(), node.ping_delay);
+            let connector = self.connector(&node.addr, Link::default(), node.ping_delay, MAX_HANDSHAKE);
             let carrier =
                 Arc::new(Channel { plain: endpoint.connect_with_connector_lazy(connector), ..(**main).clone() });
             extra.push(Arc::downgrade(&carrier));
@@ -101,7 +114,7 @@ impl Nodes {
     }
 
     /// Connects to `addr`. Unless that is a trusted seed, also checks that the node belongs to the cluster.
-    async fn open(&self, addr: &str) -> Result<Node, Error> {
+    async fn open(&self, addr: &str, limit: Duration) -> Result<Node, Error> {
         self.credentials.check_address(addr).map_err(Error::unreachable)?;
         let is_seed = self.book.lock().seeds.iter().any(|seed| seed == addr);
         let cluster = self.only_cluster.clone().or_else(|| self.cluster.lock().clone().filter(|_| !is_seed));
@@ -115,11 +128,11 @@ impl Nodes {
         if let Some(id) = &cluster {
             endpoint = endpoint.user_agent(format!("{CLUSTER_KEY}/{id}")).map_err(Error::unreachable)?;
         }
-        let connected = endpoint.connect_with_connector(self.connector(addr, link.clone(), ping_delay)).await;
+        let connected = endpoint.connect_with_connector(self.connector(addr, link.clone(), ping_delay, limit)).await;
         let plain = connected.map_err(|error| self.failed(addr, &error))?;
         if cluster.is_some() {
             // The token is not sent before the cluster is known to be the right one.
-            let checked = probe_status(Channel { plain: plain.clone(), credentials: Arc::default() }, HANDSHAKE).await;
+            let checked = probe_status(Channel { plain: plain.clone(), credentials: Arc::default() }, limit).await;
             checked.map_err(|error| Error::unreachable(format_args!("cannot use {addr}: {}", error.message())))?;
         }
         self.rejected.lock().clear();
@@ -140,9 +153,10 @@ impl Nodes {
         addr: &str,
         link: Link,
         ping_delay: Duration,
+        handshake_limit: Duration,
     ) -> impl Service<Uri, Response = TokioIo<BoxStream>, Error = std::io::Error, Future = Connecting> + use<> {
         let keepalive = Keepalive { interval: self.keepalive.interval + ping_delay, ..self.keepalive };
-        let (tcp_timeout, mut next_total_timeout) = (self.patiently(CONNECT), HANDSHAKE);
+        let (tcp_timeout, mut next_total_timeout) = (self.patiently(CONNECT), handshake_limit);
         let (net, credentials, target) = (self.env.net.clone(), self.credentials.clone(), Arc::<str>::from(addr));
         let (checks_every_connection, mut has_dialled) = (self.only_cluster.is_some(), false);
         tower::service_fn(move |_: Uri| -> Connecting {

@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 use wharf_base::types::limits;
 
-use super::dial::{CONNECT, HANDSHAKE};
+use super::dial::{CONNECT, MAX_HANDSHAKE};
 use super::{Node, Nodes, Outcome, Task};
 use crate::Error;
 use crate::call::probe_status;
@@ -75,7 +75,12 @@ impl Nodes {
     /// Probes the leader in the background, if that is due.
     fn follow(self: &Arc<Self>) -> Option<Outcome> {
         let addr = self.book.lock().leader_to_try(Instant::now)?;
-        Some(self.join(Task::Follow(addr.clone()), |nodes| async move { Ok(nodes.probe(&addr, HANDSHAKE).await?.0) }))
+        Some(
+            self.join(
+                Task::Follow(addr.clone()),
+                |nodes| async move { Ok(nodes.probe(&addr, MAX_HANDSHAKE).await?.0) },
+            ),
+        )
     }
 
     /// Returns the first node that knows a leader. If none does, an election is probably in progress, and any will do.
