@@ -58,14 +58,18 @@ impl Client {
     /// ```
     pub async fn backup(&self) -> Result<Backup, Error> {
         let (deadline, mut backoff) = (Instant::now() + self.timeout, Backoff::new(self.nodes.env().random.clone()));
+        // A node streams one backup at a time, and it may still start an attempt whose response did not arrive.
+        let mut has_abandoned = false;
         loop {
             let error = match self.open_backup().await {
                 Ok(stream) => return Ok(Backup { stream, percent: 0 }),
-                Err(error) => error.certain(),
+                Err(error) => error,
             };
+            has_abandoned |= error.is_unknown();
+            let can_retry = error.is_transient() || (has_abandoned && error.reason() == "BACKUP_UNDER_WAY");
             let pause = backoff.pause(error.retry_after());
-            if !error.is_transient() || Instant::now() + pause >= deadline {
-                return Err(error);
+            if !can_retry || Instant::now() + pause >= deadline {
+                return Err(error.certain());
             }
             sleep(pause).await;
         }

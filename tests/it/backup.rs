@@ -39,6 +39,18 @@ async fn ready(client: &Client) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_outlasts_its_own_attempts_that_a_stalled_node_starts_late() {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let client = ctx.client.with_timeout(SOON);
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    ctx.cluster.freeze(1).unwrap();
+    let backup = tokio::spawn(async move { client.backup().await.map(drop) });
+    tokio::time::sleep(Duration::from_millis(limits::CLIENT_TRY_MS * 3 / 2)).await;
+    ctx.cluster.thaw(1).unwrap();
+    backup.await.unwrap().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_has_everything_confirmed_and_higher_fences() {
     let mut ctx = TestContext::new().await;
     let (client, dirs) = (ctx.client.with_timeout(SOON), data_dirs(&ctx).await);
