@@ -1,5 +1,5 @@
 //! Runs `wharf chaos` on real processes, with five mixes of faults of up to 30 seconds each. Faults that this machine or user
-//! cannot inject fail the test.
+//! cannot inject fail the test. The seeds are fixed, and `.ci/soak` tries new ones.
 
 mod storage;
 
@@ -36,23 +36,6 @@ fn chaos(args: &[&str]) -> Run {
     Run { dir, outcome, code }
 }
 
-/// The most attempts to get a conclusive run.
-const MAX_ATTEMPTS: usize = 3;
-
-/// Retries inconclusive runs with new seeds. On a slow machine, a fault's time can pass before it finds a target. A failing run
-/// is never retried.
-fn conclusive(args: &[&str]) -> Run {
-    for _ in 1..MAX_ATTEMPTS {
-        let run = chaos(args);
-        // If no fault can be injected here, a retry would not help.
-        if run.outcome.report.verdict != Verdict::Inconclusive || run.outcome.coverage.is_empty() {
-            return run;
-        }
-        eprintln!("inconclusive: {:?}; again: {}", run.outcome.report.missed, run.outcome.again);
-    }
-    chaos(args)
-}
-
 /// Asserts that the run passed. Otherwise keeps its directory, and prints how to inspect and repeat it.
 fn verify(run: Run) {
     let Run { dir, outcome, code } = run;
@@ -69,26 +52,21 @@ fn verify(run: Run) {
 fn processes_die_freeze_and_change_places() {
     let _exclusive = EXCLUSIVE.lock();
     let kinds = "kill,kill_all,freeze,rolling_restart,members,replace,transfer,snapshot,worker_kill,worker_freeze";
-    verify(conclusive(&["--for", "30s", "--only", kinds]));
+    verify(chaos(&["--seed", "1", "--for", "30s", "--only", kinds]));
 }
 
 #[test]
 fn five_nodes_are_cut_apart_in_every_way() {
     let _exclusive = EXCLUSIVE.lock();
-    verify(conclusive(&[
-        "--for",
-        "30s",
-        "--nodes",
-        "5",
-        "--only",
-        "single,halves,pair,ring,bridge,clients,one_way,loss,reset",
-    ]));
+    let kinds = "single,halves,pair,ring,bridge,clients,one_way,loss,reset";
+    verify(chaos(&["--seed", "2", "--for", "30s", "--nodes", "5", "--only", kinds]));
 }
 
 #[test]
 fn power_disks_clocks_and_memory_fail() {
     let _exclusive = EXCLUSIVE.lock();
-    verify(conclusive(&["--for", "30s", "--only", "power_loss,full_disk,syncs_fail,clock_step,memory,kill,transfer"]));
+    let kinds = "power_loss,full_disk,syncs_fail,clock_step,memory,kill,transfer";
+    verify(chaos(&["--seed", "3", "--for", "30s", "--only", kinds]));
 }
 
 #[test]
@@ -96,19 +74,20 @@ fn a_secured_cluster_rotates_its_certificates() {
     let _exclusive = EXCLUSIVE.lock();
     // Listed twice, so that it is drawn twice as often.
     let kinds = "certificates,certificates,kill,freeze,rolling_restart,members,transfer,worker_kill,single,reset";
-    verify(conclusive(&["--for", "30s", "--only", kinds]));
+    verify(chaos(&["--seed", "4", "--for", "30s", "--only", kinds]));
 }
 
 #[test]
 fn a_damaged_node_recovers_or_is_replaced() {
     let _exclusive = EXCLUSIVE.lock();
-    verify(conclusive(&["--for", "20s", "--only", "damage,transfer,worker_kill"]));
+    verify(chaos(&["--seed", "5", "--for", "20s", "--only", "damage,transfer,worker_kill"]));
 }
 
 #[test]
 fn a_run_is_checked_again_from_its_directory_and_a_loss_is_found() {
     let _exclusive = EXCLUSIVE.lock();
-    let run = conclusive(&["--loopback", "--for", "6s", "--rate", "100", "--only", "kill,freeze,worker_kill,single"]);
+    let kinds = "kill,freeze,worker_kill,single";
+    let run = chaos(&["--seed", "6", "--loopback", "--for", "6s", "--rate", "100", "--only", kinds]);
     let (outcome, dir) = (&run.outcome, run.dir.path().to_str().expect("a UTF-8 path"));
     assert_eq!(outcome.report.verdict, Verdict::Pass, "{outcome:#?}");
     let left_out: Vec<String> = outcome.not_covered.keys().map(|kind| kind.name()).collect();
@@ -138,7 +117,6 @@ fn a_run_is_checked_again_from_its_directory_and_a_loss_is_found() {
     let seen = run.dir.path().join("seen.json");
     let mut tampered: serde_json::Value = serde_json::from_slice(&std::fs::read(&seen).expect("read")).expect("JSON");
     let tried = tampered["tried"].as_array_mut().expect("faults");
-    // The seed decides which kinds occurred.
     let kind = tried.first().expect("at least one fault")["kind"].clone();
     for one in tried.iter_mut().filter(|one| one["kind"] == kind) {
         one["evidence"] = serde_json::Value::Null;

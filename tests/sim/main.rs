@@ -3,6 +3,7 @@
 //! Most are too slow without optimization, and are ignored by default. A failure prints its seed. Repeat it with
 //! `WHARF_SEED=… cargo test --release --workspace --test sim -- --include-ignored`.
 
+mod coverage;
 mod hosts;
 mod node;
 mod owners;

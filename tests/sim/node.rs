@@ -139,7 +139,7 @@ fn again(seed: u64) -> String {
 }
 
 pub fn seed() -> u64 {
-    std::env::var("WHARF_SEED").map_or(1, |seed| seed.parse().expect("WHARF_SEED is a number"))
+    crate::subprocess::chosen_seed().unwrap_or(1)
 }
 
 /// The leader loses power under load, with torn writes, and comes back.

@@ -207,10 +207,7 @@ fn step_until(sim: &mut turmoil::Sim<'_>, seed: u64, what: &str, mut done: impl 
 }
 
 fn seeds() -> Vec<u64> {
-    match std::env::var("WHARF_SEED") {
-        Ok(seed) => vec![seed.parse().expect("WHARF_SEED is a number")],
-        Err(_) => vec![1, 2],
-    }
+    subprocess::chosen_seed().map_or(vec![1, 2], |seed| vec![seed])
 }
 
 const TEST: &str = "raft::a_leader_that_loses_power_loses_nothing_and_the_same_seed_gives_the_same_bytes";

@@ -1,53 +1,27 @@
-//! Runs fixed and new seeds through the `wharf sim` command.
+//! Runs fixed seeds through the `wharf sim` command. `.ci/soak` tries new ones.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use wharf_testkit::report::{Report, Verdict};
-use wharf_testkit::sim::incidents::SCENARIOS;
 use wharf_testkit::sim::seeds::{Seed, run_all};
 
-/// How many seeds run.
-struct Tier {
-    /// Fixed seeds, so that a failure comes from a change.
-    fixed: Range<u64>,
-    /// Seeds that change with the sources. For more, run `wharf sim --seeds 500`.
-    fresh: u64,
-    /// How many of the fixed seeds run twice.
-    twice: usize,
-    /// Fixed and fresh seeds with membership changes.
-    members: (u64, u64),
-    /// Fixed and fresh seeds with an incident.
-    incidents: (u64, u64),
-    /// Seeds with membership changes and a replacement.
-    replacements: u64,
-}
+use crate::coverage::{Covered, assert_covers};
 
-const QUICK: Tier = Tier { fixed: 1..7, fresh: 1, twice: 1, members: (1, 1), incidents: (3, 1), replacements: 1 };
-const FULL: Tier = Tier {
-    fixed: 1..101,
-    fresh: 20,
-    twice: 20,
-    members: (20, 5),
-    incidents: (4 * SCENARIOS, SCENARIOS),
-    replacements: 5,
-};
-
-pub fn is_full() -> bool {
-    std::env::var_os("WHARF_FULL").is_some()
-}
-
-fn tier() -> Tier {
-    if is_full() { FULL } else { QUICK }
-}
-
-const KINDS: usize = 23;
-/// Seeds that found bugs and must stay among the fixed ones, with whether they have membership changes. In seed 4, a leader
-/// redials a dead follower in a busy loop. In seed 1, a waiting client hangs on a connection to a removed node.
-const REGRESSION_SEEDS: [(u64, bool); 2] = [(4, false), (1, true)];
+/// Together they inject every kind of fault. In seed 4, a leader once redialled a dead follower in a busy loop.
+const PLAIN_SEEDS: [u64; 16] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16];
+/// How many of those run twice.
+const REPEATED: usize = 3;
+/// In seed 1, a waiting client once hung on a connection to a removed node.
+const MEMBERS_SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
+/// Together they take every step in `INCIDENT_STEPS`.
+const INCIDENT_SEEDS: [u64; 14] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14];
+const REPLACEMENT_SEEDS: [u64; 2] = [1, 2];
+/// The plans of these seeds have every kind of fault, and replacements for fixed seeds come from them.
+const CANDIDATES: RangeInclusive<u64> = 1..=1_000;
 
 /// The options of a run, without its seed.
 const PLAIN: Seed = Seed { seed: 0, fault_time: Duration::from_secs(20), only: None, members: false, incident: false };
@@ -55,7 +29,6 @@ const MEMBERS: Seed = Seed { members: true, ..PLAIN };
 const INCIDENT: Seed = Seed { incident: true, ..PLAIN };
 const REPLACEMENT: Seed = Seed { members: true, incident: true, ..PLAIN };
 
-/// The fixed seeds of the full tier cover these steps of incidents.
 const INCIDENT_STEPS: [&str; 17] = [
     "wiped_first_node",
     "replace",
@@ -76,8 +49,8 @@ const INCIDENT_STEPS: [&str; 17] = [
     "move_majority",
 ];
 
-fn reports(seeds: impl Iterator<Item = u64>, options: &Seed) -> Vec<Report> {
-    let seeds: Vec<Seed> = seeds.map(|seed| Seed { seed, ..options.clone() }).collect();
+fn reports(seeds: impl IntoIterator<Item = u64>, options: &Seed) -> Vec<Report> {
+    let seeds: Vec<Seed> = seeds.into_iter().map(|seed| Seed { seed, ..options.clone() }).collect();
     let reports = Mutex::new(Vec::new());
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     run_all(Path::new(env!("CARGO_BIN_EXE_wharf-testkit")), &seeds, jobs, |seed, report| {
@@ -89,13 +62,12 @@ fn reports(seeds: impl Iterator<Item = u64>, options: &Seed) -> Vec<Report> {
     reports
 }
 
-/// Asserts that the runs together cover every kind of fault, snapshot transfers and payloads on disk.
-fn assert_coverage(reports: &[Report]) {
-    let landed: BTreeSet<&String> = reports.iter().flat_map(|report| report.faults.keys()).collect();
-    assert_eq!(landed.len(), KINDS, "{landed:?}");
-    assert!(reports.iter().any(|report| report.snapshots_installed > 0), "no node installed a snapshot");
-    assert!(reports.iter().any(|report| report.snapshot_parts > 0), "no snapshot had parts");
-    assert!(reports.iter().any(|report| report.payload_files > 0), "no payload moved to disk");
+fn covered(reports: &[Report]) -> Covered {
+    reports.iter().flat_map(|report| report.faults.keys().cloned()).collect()
+}
+
+fn planned_faults(seed: u64) -> BTreeSet<&'static str> {
+    Seed { seed, ..PLAIN }.plan().faults.iter().map(|planned| planned.fault.name()).collect()
 }
 
 /// Asserts that no run failed or was undecided, and that at most a fifth missed a fault. Prints how to repeat those runs.
@@ -124,89 +96,56 @@ fn a_few_short_seeds_pass() {
 
 #[test]
 #[ignore = "slow"]
-fn fixed_seeds_pass_and_are_deterministic() {
-    let is_fixed =
-        |(seed, members): &(u64, bool)| if *members { *seed <= tier().members.0 } else { tier().fixed.contains(seed) };
-    assert!(REGRESSION_SEEDS.iter().all(is_fixed));
-    let first = reports(tier().fixed, &PLAIN);
+fn fixed_seeds_cover_every_fault_and_are_deterministic() {
+    let first = reports(PLAIN_SEEDS, &PLAIN);
     assert_pass(&first, &PLAIN);
-    if is_full() {
-        assert_coverage(&first);
-    }
-    let second = reports(tier().fixed.take(tier().twice), &PLAIN);
-    for (first, second) in first.iter().zip(&second) {
-        assert_eq!(first, second, "the same seed gave a different report");
-    }
+    let kinds: BTreeSet<&str> = CANDIDATES.flat_map(planned_faults).collect();
+    let candidates =
+        |kind| CANDIDATES.filter(move |seed| !PLAIN_SEEDS.contains(seed) && planned_faults(*seed).contains(kind));
+    assert_covers(&covered(&first), kinds, candidates, |seed| covered(&reports([seed], &PLAIN)));
+    assert!(first.iter().any(|report| report.snapshots_installed > 0), "no node installed a snapshot");
+    assert!(first.iter().any(|report| report.snapshot_parts > 0), "no snapshot had parts");
+    assert!(first.iter().any(|report| report.payload_files > 0), "no payload moved to disk");
+
+    let repeated = &first[..REPEATED];
+    let second = reports(repeated.iter().map(|report| report.seed), &PLAIN);
+    assert_eq!(repeated, second, "the same seed gave a different report");
     assert_ne!(first[0].digest, first[1].digest, "the seed has no effect");
 }
 
 #[test]
 #[ignore = "slow"]
-fn fresh_seeds_pass() {
-    assert_pass(&reports(fresh(tier().fresh), &PLAIN), &PLAIN);
-}
-
-#[test]
-#[ignore = "slow"]
 fn seeds_with_membership_changes_pass() {
-    let (fixed, new) = tier().members;
-    assert_pass(&reports((1..=fixed).chain(fresh(new)), &MEMBERS), &MEMBERS);
+    assert_pass(&reports(MEMBERS_SEEDS, &MEMBERS), &MEMBERS);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_cluster_recovers_from_incidents() {
-    let (fixed, new) = tier().incidents;
-    let reports = reports((1..=fixed).chain(fresh(new)), &INCIDENT);
-    assert_pass(&reports, &INCIDENT);
-    let is_missing = |step: &&str| reports.iter().all(|report| !report.faults.contains_key(*step));
-    let missing: Vec<_> = INCIDENT_STEPS.into_iter().filter(is_missing).collect();
-    assert!(!is_full() || missing.is_empty(), "no seed covered {missing:?}");
+    let fixed = reports(INCIDENT_SEEDS, &INCIDENT);
+    assert_pass(&fixed, &INCIDENT);
+    let candidates = |_| CANDIDATES.filter(|seed| !INCIDENT_SEEDS.contains(seed));
+    assert_covers(&covered(&fixed), INCIDENT_STEPS, candidates, |seed| covered(&reports([seed], &INCIDENT)));
 }
 
 /// In this seed a leader finds a log segment missing while it is cut off, and steps down before its purge has run.
 #[test]
 #[ignore = "slow"]
 fn a_repair_continues_after_the_leader_steps_down() {
-    assert_pass(&reports([242_287_048_280_072].into_iter(), &INCIDENT), &INCIDENT);
+    assert_pass(&reports([242_287_048_280_072], &INCIDENT), &INCIDENT);
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_node_is_replaced_while_members_change() {
-    assert_pass(&reports(1..=tier().replacements, &REPLACEMENT), &REPLACEMENT);
-}
-
-/// Seeds derived from a hash of the sources. Every change gets new ones, but a commit that passed once cannot fail later by
-/// chance.
-fn fresh(count: u64) -> Range<u64> {
-    let mut sources = blake3::Hasher::new();
-    hash_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src"), &mut sources);
-    let digest = sources.finalize();
-    let from = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("a hash has 32 bytes")) >> 16;
-    println!("seeds {from} to {}", from + count - 1);
-    from..from + count
-}
-
-/// Hashes all files under a directory, in order.
-fn hash_sources(folder: &Path, sources: &mut blake3::Hasher) {
-    let entries = std::fs::read_dir(folder).expect("the directory exists");
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be read").path()).collect();
-    paths.sort();
-    for path in paths {
-        if path.is_dir() {
-            hash_sources(&path, sources);
-        } else {
-            sources.update(&std::fs::read(&path).expect("a source can be read"));
-        }
-    }
+    assert_pass(&reports(REPLACEMENT_SEEDS, &REPLACEMENT), &REPLACEMENT);
 }
 
 /// In this seed all other nodes are down, so the full-disk fault targets a wiped node just before its first start.
 #[test]
 #[ignore = "slow"]
 fn a_disk_is_not_filled_before_its_node_has_a_directory() {
-    let report = reports([35_022_160_932_175].into_iter(), &PLAIN).remove(0);
+    let report = reports([35_022_160_932_175], &PLAIN).remove(0);
     assert_ne!(report.verdict, Verdict::Fail, "{report:#?}");
     assert!(report.faults.contains_key("full_disk"), "{report:#?}");
 }

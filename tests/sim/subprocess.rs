@@ -19,6 +19,17 @@ pub fn run_if_child<T: Serialize>(run: impl FnOnce() -> T) -> bool {
     true
 }
 
+/// The seed that `WHARF_SEED` selects. A child process always has one.
+pub fn chosen_seed() -> Option<u64> {
+    std::env::var("WHARF_SEED").ok().map(|seed| seed.parse().expect("WHARF_SEED is a number"))
+}
+
+/// Runs the test for one seed in a child process, and returns its result.
+pub fn run_one<T: DeserializeOwned>(test: &str, seed: u64) -> T {
+    let [result] = run_all(test, [seed]);
+    result
+}
+
 /// Runs the test for these seeds in parallel child processes, and returns their results.
 pub fn run_all<T: DeserializeOwned, const N: usize>(test: &str, seeds: [u64; N]) -> [T; N] {
     let dir = tempfile::tempdir().expect("a temporary directory");

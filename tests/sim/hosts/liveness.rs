@@ -5,6 +5,7 @@
 //! highest must lead in the end. A third of the seeds add a distant standby that crashes at times, and must catch up in the end.
 
 use std::fmt;
+use std::ops::Range;
 
 use tracing_subscriber::fmt::format::Writer;
 use wharf_testkit::rng::Rng;
@@ -12,6 +13,7 @@ use wharf_testkit::sim::simulator::peer_addr;
 
 use super::standby::{STANDBY, lag};
 use super::*;
+use crate::coverage::{Covered, assert_covers};
 use crate::subprocess;
 
 /// The bound that `docs/operations/networks.md` states.
@@ -20,6 +22,20 @@ const ROUND_TRIPS_MS: [u64; 5] = [2, 20, 120, 230, 300];
 /// A resolver's usual timeout for a silent name server.
 const SLOW_LOOKUP: Duration = Duration::from_secs(5);
 const CHANGES: u64 = 5;
+/// Two runs of each combination of cluster and priorities.
+const SEEDS: Range<u64> = 0..12;
+const FAULTS: [&str; 10] = [
+    "Crash of the leader",
+    "Crash of a follower",
+    "Silence of the leader",
+    "Silence of a follower",
+    "LargePacketsLost of the leader",
+    "LargePacketsLost of a follower",
+    "LargePacketsNotReceived of the leader",
+    "LargePacketsNotReceived of a follower",
+    "Crash of the standby",
+    "slow lookups",
+];
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
@@ -73,7 +89,7 @@ impl Cluster {
     }
 }
 
-fn check(seed: u64) {
+fn check(seed: u64) -> Covered {
     if let Ok(filter) = tracing_subscriber::EnvFilter::try_from_env("WHARF_LOG") {
         let clock: fn(&mut Writer<'_>) -> fmt::Result =
             |to| write!(to, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
@@ -86,6 +102,7 @@ fn check(seed: u64) {
     // By the site that a link does not touch.
     let distances = [(); 3].map(|()| ROUND_TRIPS_MS[rng.below(ROUND_TRIPS_MS.len() as u64) as usize]);
     let has_slow_lookups = rng.coin();
+    let mut covered: Covered = has_slow_lookups.then(|| "slow lookups".to_owned()).into_iter().collect();
     let mut story =
         format!("WHARF_SEED={seed}: sites {sites:?}, round trips {distances:?}, slow lookups {has_slow_lookups}");
     let mut cluster = Cluster::start_seeded(seed, nodes + u64::from(has_standby), nodes, |sim| {
@@ -121,6 +138,8 @@ fn check(seed: u64) {
         let node = cluster.sim.leader().filter(|leader| healthy.contains(leader) && rng.below(3) > 0).unwrap_or(any);
         let fault = [Fault::Crash, Fault::Silence, Fault::LargePacketsLost, Fault::LargePacketsNotReceived]
             [rng.below(4) as usize];
+        let role = if cluster.sim.leader() == Some(node) { "the leader" } else { "a follower" };
+        covered.insert(format!("{fault:?} of {role}"));
         cluster.set_fault(node, fault, true);
         broken.push((node, fault));
         story += &format!("; {fault:?} on {node}");
@@ -129,6 +148,7 @@ fn check(seed: u64) {
         if standby_is_down {
             cluster.set_fault(STANDBY, Fault::Crash, true);
             story += ", and a crash of the standby";
+            covered.insert("Crash of the standby".into());
         }
         let took = cluster.assert_commits(&healthy, &story);
         if standby_is_down {
@@ -157,18 +177,20 @@ fn check(seed: u64) {
     }
     println!("{story}");
     assert_eq!(cluster.halted, [], "{story}");
+    covered
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_write_commits_whenever_a_majority_can_communicate() {
     const NAME: &str = "hosts::liveness::a_write_commits_whenever_a_majority_can_communicate";
-    let seed = std::env::var("WHARF_SEED").ok().map(|seed| seed.parse().expect("a number"));
-    if subprocess::run_if_child(|| check(seed.expect("the parent sets it"))) {
+    let chosen = subprocess::chosen_seed();
+    if subprocess::run_if_child(|| check(chosen.expect("the parent sets it"))) {
         return;
     }
-    let count = if std::env::var_os("WHARF_FULL").is_some() { 150 } else { 6 };
-    for seed in seed.map_or(0..count, |seed| seed..seed + 1) {
-        let [()] = subprocess::run_all(NAME, [seed]);
+    let run = |seed| subprocess::run_one::<Covered>(NAME, seed);
+    match chosen {
+        Some(seed) => drop(run(seed)),
+        None => assert_covers(&SEEDS.flat_map(run).collect(), FAULTS, |_| SEEDS.end.., run),
     }
 }

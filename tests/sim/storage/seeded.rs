@@ -1,17 +1,39 @@
 //! Runs in which a seed selects the cluster, its disks, the backlog and a sequence of faults.
 
-use std::process::Command;
-
 use wharf_base::types::limits::DISK_RESERVE_BYTES;
 use wharf_testkit::rng::Rng;
 
 use super::cluster::{Cluster, MIB, PATIENCE};
 use super::faults::Interruption;
 use super::workload::{BACKLOG, PACKAGES_PER_MIB};
+use crate::coverage::{Covered, assert_covers};
+use crate::subprocess;
 
 const TEST: &str = "storage::seeded::backlogs_survive_combined_faults";
-const QUICK_SEEDS: [u64; 5] = [7, 17, 19, 26, 27];
-const FULL_SEEDS: u64 = 40;
+/// Together they cover `SITUATIONS`.
+const SEEDS: [u64; 7] = [7, 9, 26, 35, 43, 69, 84];
+const SITUATIONS: [&str; 20] = [
+    "Large disks on 1 nodes",
+    "Tight disks on 1 nodes",
+    "Large disks on 3 nodes",
+    "Tight disks on 3 nodes",
+    "SmallFollower disks on 3 nodes",
+    "PowerLoss",
+    "CorruptSnapshot",
+    "Absence { replace_backlog: false }",
+    "Absence { replace_backlog: true }",
+    "SlowTransfer",
+    "InterruptedTransfer(Cut)",
+    "InterruptedTransfer(FollowerCrash)",
+    "InterruptedTransfer(LeaderChange)",
+    "Damage { delete: false, second: PowerLoss }",
+    "Damage { delete: false, second: Absence }",
+    "Damage { delete: false, second: CorruptSnapshot }",
+    "Damage { delete: true, second: PowerLoss }",
+    "Damage { delete: true, second: Absence }",
+    "Damage { delete: true, second: CorruptSnapshot }",
+    "power loss on a full disk",
+];
 const FAULTS_PER_RUN: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -137,7 +159,7 @@ fn damage(cluster: &mut Cluster, intact: u64, delete: bool, second: Second, disk
     }
 }
 
-fn run(seed: u64) {
+fn run(seed: u64) -> Covered {
     use Disks::{Large, SmallFollower, Tight};
     let mut rng = Rng::new(seed);
     let (nodes, disks) = pick(
@@ -146,6 +168,7 @@ fn run(seed: u64) {
     );
     let backlog_mib = if disks == SmallFollower { 26 } else { 2 } + rng.below(6);
     eprintln!("seed {seed}: {nodes} nodes, {disks:?} disks, a backlog of {backlog_mib} MiB");
+    let mut covered = Covered::from([format!("{disks:?} disks on {nodes} nodes")]);
 
     let mut cluster = Cluster::start(seed, nodes);
     let small = (disks == SmallFollower).then(|| cluster.follower());
@@ -172,6 +195,7 @@ fn run(seed: u64) {
         }
         eprintln!("{:?}: {fault:?} on node {node}", cluster.sim.elapsed());
         inject(&mut cluster, fault, node, disks);
+        covered.insert(format!("{fault:?}"));
         cluster.check_recovers();
     }
 
@@ -185,6 +209,7 @@ fn run(seed: u64) {
     if power_loss {
         cluster.power_cycle(&cluster.nodes());
         if disks == Tight {
+            covered.insert("power loss on a full disk".into());
             // A restart frees some space, and the drain must start without any.
             cluster.run(async |load| load.fill().await);
         }
@@ -193,31 +218,21 @@ fn run(seed: u64) {
     cluster.until("submits are accepted again", PATIENCE, |cluster| {
         cluster.run(async |load| load.submit(&[BACKLOG], 1).await.is_ok())
     });
+    covered
 }
 
 /// Each seed runs in its own process, which makes it repeatable.
 #[test]
 #[ignore = "slow"]
 fn backlogs_survive_combined_faults() {
-    if let Ok(seed) = std::env::var("WHARF_SEED") {
-        return run(seed.parse().expect("WHARF_SEED is a number"));
+    let chosen = subprocess::chosen_seed();
+    if subprocess::run_if_child(|| run(chosen.expect("the parent sets it"))) {
+        return;
     }
-    let mut seeds = if crate::seeds::is_full() { (1..=FULL_SEEDS).collect() } else { QUICK_SEEDS.to_vec() };
-    seeds.retain(|seed| {
-        let mut command = Command::new(std::env::current_exe().expect("the test binary"));
-        let output = command
-            .args([TEST, "--exact", "--include-ignored"])
-            .env("WHARF_SEED", seed.to_string())
-            .output()
-            .expect("a process");
-        if !output.status.success() {
-            eprintln!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
-        }
-        !output.status.success()
-    });
-    assert!(
-        seeds.is_empty(),
-        "seeds {seeds:?} failed; repeat with: WHARF_SEED={} cargo test --release --workspace --test sim {TEST} -- --include-ignored",
-        seeds[0]
-    );
+    let run = |seed| subprocess::run_one::<Covered>(TEST, seed);
+    let candidates = |_| (1..).filter(|seed| !SEEDS.contains(seed));
+    match chosen {
+        Some(seed) => drop(run(seed)),
+        None => assert_covers(&SEEDS.into_iter().flat_map(run).collect(), SITUATIONS, candidates, run),
+    }
 }

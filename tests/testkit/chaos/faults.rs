@@ -128,6 +128,11 @@ impl Faults {
         names.join(", ")
     }
 
+    /// Whether every planned fault has begun or has been cancelled.
+    pub fn have_all_begun(&self) -> bool {
+        self.next == self.plan.faults.len() && self.waiting.is_empty()
+    }
+
     /// Returns the system, the record of each fault, and the failures that no fault explains.
     pub fn finish(self) -> (System, Vec<FaultRecord>, Vec<String>) {
         (self.system, self.tried, self.broken)

@@ -146,11 +146,11 @@ impl Run {
         Ok(Self { plan: plan.clone(), faults, client, recorder, clients, programs, seen })
     }
 
-    /// Injects faults for the plan's duration.
+    /// Injects faults for the plan's duration, or for longer if some are late.
     async fn inject_faults(&mut self, progress: &dyn Progress) -> anyhow::Result<()> {
         let began = Instant::now();
         let reads = tokio::spawn(read_randomly(self.plan.clone(), self.client.clone(), self.recorder.named("reading")));
-        while began.elapsed() < self.plan.fault_time {
+        while began.elapsed() < self.plan.fault_time || !self.faults.have_all_begun() {
             self.faults.advance(began).await?;
             progress.injecting(began.elapsed(), self.clients.confirmed(), &self.faults.active());
             sleep(ADVANCE_EVERY).await;

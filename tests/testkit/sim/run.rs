@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
@@ -44,13 +44,17 @@ const READ_WITHIN: Duration = Duration::from_secs(1);
 const NEWEST: u64 = 60;
 /// One in this many packages that are read is also explained.
 const EXPLAINED: u64 = 4;
-/// The real time after which a run is assumed to be in a busy loop.
+/// A run is in a busy loop if one step takes this long in real time. The whole run has no limit, because a busy machine can make
+/// it arbitrarily slow.
 const HANGS_AFTER: Duration = Duration::from_secs(300);
 /// When membership changes start, and the pause before a failed change is retried.
 const CHANGE_MEMBERS_AFTER: Duration = Duration::from_secs(3);
 const TRY_CHANGE_EVERY: Duration = Duration::from_millis(100);
 /// The capacity of the operator's queue.
 const ORDERS: usize = 64;
+
+/// Set after each step, and cleared by the thread that waits for the run. A process has only one run.
+static HAS_STEPPED: AtomicBool = AtomicBool::new(false);
 
 /// Failures that the history does not show, collected from all simulated hosts.
 #[derive(Clone, Default)]
@@ -74,10 +78,13 @@ pub fn run(plan: &Plan, keep: Option<&Path>) -> anyhow::Result<Report> {
         // Fails only if the run has timed out.
         let _ = ended.send(Run::new(plan, keep.as_deref()).and_then(Run::finish));
     })?;
-    match end.recv_timeout(HANGS_AFTER) {
-        Ok(report) => report,
-        Err(RecvTimeoutError::Timeout) => anyhow::bail!("the run hangs: not over after {HANGS_AFTER:?}"),
-        Err(RecvTimeoutError::Disconnected) => anyhow::bail!("the simulation itself panicked, see above"),
+    loop {
+        match end.recv_timeout(HANGS_AFTER) {
+            Ok(report) => return report,
+            Err(RecvTimeoutError::Timeout) if HAS_STEPPED.swap(false, Ordering::Relaxed) => {}
+            Err(RecvTimeoutError::Timeout) => anyhow::bail!("the run hangs: no step has ended for {HANGS_AFTER:?}"),
+            Err(RecvTimeoutError::Disconnected) => anyhow::bail!("the simulation itself panicked, see above"),
+        }
     }
 }
 
@@ -153,7 +160,7 @@ impl Run {
         let stalled = loop {
             match self.world.borrow_mut().sim.step() {
                 Ok(true) => break None,
-                Ok(false) => {}
+                Ok(false) => HAS_STEPPED.store(true, Ordering::Relaxed),
                 Err(error) => break Some(format!("the run did not end: {error}")),
             }
             if !panics.lock().is_empty() {
