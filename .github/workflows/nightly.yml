@@ -1,4 +1,4 @@
-# Runs the slow tests every night.
+# Runs the slow tests every night, and then searches for new failures.
 name: Nightly
 
 on:
@@ -13,7 +13,7 @@ jobs:
   full:
     runs-on: ubuntu-24.04
     timeout-minutes: 300
-    # .ci/full needs root on Debian, and creates network namespaces and mounts.
+    # Both scripts need root on Debian, and create network namespaces and mounts.
     container:
       image: rust:1.100-bookworm
       options: --init --privileged
@@ -46,3 +46,5 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/full
+      - run: .ci/soak 120
+        if: ${{ !cancelled() }}

@@ -1,6 +1,6 @@
 """The current Python SDK continues the applications of record_tasks.py on the data that release 0.6.0 has left.
 
-Run it with a pytest that has the SDK, Celery and pydantic. `WHARF` names the binary, by default target/debug/wharf.
+Run it with a pytest that has the SDK, Celery and pydantic. `WHARF_BIN` names the binary, by default target/debug/wharf.
 """
 
 import json
@@ -19,7 +19,7 @@ import pytest
 
 HERE = Path(__file__).parent
 RELEASE = HERE / "20fd5e06"
-WHARF = os.environ.get("WHARF", str(HERE / "../../target/debug/wharf"))
+WHARF = os.environ.get("WHARF_BIN", str(HERE / "../../target/debug/wharf"))
 DEADLINE_SECONDS = 120
 
 
