@@ -40,7 +40,7 @@ async fn ready(client: &Client) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_outlasts_its_own_attempts_that_a_stalled_node_starts_late() {
-    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let mut ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let client = ctx.client.with_timeout(SOON);
     ctx.queue(QUEUE, QueueSettings::default()).await;
     ctx.cluster.freeze(1).unwrap();
