@@ -305,6 +305,8 @@ impl Client {
     pub(super) fn report_error(&self, node: &Node, error: &Error) {
         if error.needs_new_connection() {
             self.nodes.drop_connection(node);
+        } else if error.reason() == reason::NO_LEADER {
+            self.nodes.pass_over(node);
         } else if error.reason() == reason::OUTCOME_UNKNOWN {
             self.nodes.leave(node);
         } else if error.reason() == reason::CREDENTIALS_CHANGED {

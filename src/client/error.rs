@@ -134,9 +134,9 @@ impl Error {
         self.0.transport
     }
 
-    /// Whether the connection failed, or leads to a broken proxy or to a node that may be cut off from the others.
+    /// Whether the connection failed, or leads to a broken proxy.
     pub(super) fn needs_new_connection(&self) -> bool {
-        self.0.transport || self.is_proxy_page() || self.0.reason == reason::NO_LEADER
+        self.0.transport || self.is_proxy_page()
     }
 
     /// Whether this is an HTTP response without a gRPC status. Its code is only tonic's mapping of the HTTP status.

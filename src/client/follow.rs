@@ -240,6 +240,7 @@ impl<F: Feed> Resumable<F> {
         }
         match node {
             Some(node) if error.needs_new_connection() => self.client.nodes.drop_connection(node),
+            Some(node) if error.reason() == reason::NO_LEADER => self.client.nodes.pass_over(node),
             Some(node) => self.client.nodes.leave(node),
             None => {}
         }

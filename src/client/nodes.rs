@@ -156,6 +156,19 @@ impl Nodes {
         self.book.lock().leave(node);
     }
 
+    /// Moves on from a node that has no leader, or holds a call as if it had none. It may be cut off from the others, so the
+    /// connection is closed if its address can lead to another node. Otherwise the next search checks the connection.
+    pub fn pass_over(&self, node: &Node) {
+        let mut book = self.book.lock();
+        if book.has_own_address(node) {
+            book.leave(node);
+            book.maybe_cut_off = true;
+        } else {
+            drop(book);
+            self.drop_connection(node);
+        }
+    }
+
     /// Reads the cluster's id and the leader's address from response metadata.
     pub fn learn(&self, metadata: &MetadataMap) {
         if let Some(id) = metadata.get(CLUSTER_KEY).and_then(|value| value.to_str().ok()) {

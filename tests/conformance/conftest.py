@@ -40,6 +40,9 @@ IN_TURN = (
 QUICK_FOR_SOME = ("python", "typescript")
 # Where a client breaks the protocol, by the start of the scenario's name. The scenario must then fail.
 KNOWN_FAILURES = {
+    "test_the_limit_for_a_handshake_grows_until_a_worker_connects[rust-False": (
+        "without TLS, tonic does not wait for the node's first frame, so the node seems connected and silent"
+    ),
     "test_an_error_page_costs_no_job[rust-(413,)": "HTTP 413 in response to a reconnect ends the worker",
     "test_an_error_page_ends_a_worker_that_has_had_no_session[rust-": "the worker keeps reconnecting",
 }

@@ -1,12 +1,13 @@
 //! The addresses and open connections of a client. It does no I/O: callers pass in the time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use wharf_base::types::limits;
 
 use super::Node;
+use crate::NodeStatus;
 
 const FIRST_RETRY: Duration = Duration::from_millis(limits::CLIENT_LEADER_RETRY_FIRST_MS);
 const LONGEST_RETRY: Duration = Duration::from_millis(limits::CLIENT_LEADER_RETRY_MAX_MS);
@@ -25,6 +26,8 @@ pub(super) struct AddressBook {
     /// Holds only seeds and the leader, so it is bounded.
     pub open: HashMap<String, Node>,
     pub connects: u64,
+    /// The seeds that only the node behind them advertises, so that a new connection would reach it again.
+    own_addresses: HashSet<String>,
 }
 
 /// The last leader that failed, and when to try it again.
@@ -45,6 +48,7 @@ impl AddressBook {
             retry: None,
             open: HashMap::new(),
             connects: 0,
+            own_addresses: HashSet::new(),
         }
     }
 
@@ -67,6 +71,20 @@ impl AddressBook {
         let (leader, (before, from)) = (self.leader_to_try(|| now), self.seeds.split_at(self.cursor));
         let seeds = from.iter().chain(before).filter(|seed| leader.as_ref() != Some(seed));
         leader.iter().chain(seeds).cloned().collect()
+    }
+
+    pub fn has_own_address(&self, node: &Node) -> bool {
+        self.own_addresses.contains(&*node.addr)
+    }
+
+    /// Notes who advertises a seed, from the status of the node behind it. A balancer has no such member, or several.
+    pub fn note_advertisers(&mut self, addr: &str, status: &NodeStatus) {
+        let advertisers = status.members.iter().filter(|member| member.client_addr == addr).map(|member| member.node);
+        if advertisers.eq([status.node]) && self.seeds.iter().any(|seed| seed == addr) {
+            self.own_addresses.insert(addr.to_owned());
+        } else {
+            self.own_addresses.remove(addr);
+        }
     }
 
     pub fn set_leader(&mut self, addr: &str) {

@@ -110,7 +110,9 @@ impl Nodes {
     async fn probe_behind(self: &Arc<Self>, addr: &str, mut repeats: usize) -> Result<(Node, bool), Error> {
         loop {
             match self.probe(addr, self.patiently(CONNECT)).await {
-                Ok((node, false)) if repeats > 0 => self.drop_connection(&node),
+                Ok((node, false)) if repeats > 0 && !self.book.lock().has_own_address(&node) => {
+                    self.drop_connection(&node)
+                }
                 outcome => return outcome,
             }
             repeats -= 1;
@@ -133,6 +135,7 @@ impl Nodes {
         match probe_status(node.channel.clone(), self.patiently(Duration::from_millis(limits::CLIENT_TRY_MS))).await {
             Ok(Some(status)) => {
                 self.learn(status.metadata());
+                self.book.lock().note_advertisers(addr, status.get_ref());
                 let leader = &status.get_ref().leader_client_addr;
                 self.set_leader(leader);
                 Ok((node, !leader.is_empty()))

@@ -181,7 +181,7 @@ async fn greet(client: &Client, node: Node, greeting: Greeting, headers_within: 
     let Ok(answer) =
         timeout(headers_within, stream::open::<WorkResponse>(node.channel.clone(), METHOD, receiver)).await
     else {
-        client.nodes.drop_connection(&node);
+        client.nodes.pass_over(&node);
         return Err(Error::deadline(format!("{} did not accept the worker within {headers_within:?}", node.addr)));
     };
     let answer = match answer {

@@ -697,7 +697,8 @@ impl Runner {
         up.note_progress();
         let silent = now.saturating_duration_since(up.last_response);
         if silent >= self.client.nodes.keepalive.timeout + up.patience {
-            self.client.nodes.drop_connection(&up.node);
+            // A follower is silent while its leader is.
+            self.client.nodes.pass_over(&up.node);
             self.detach(Error::unreachable("the node stopped responding"), now);
         } else if now >= up.suspect_at() && self.client.probe_leader(&up.node) {
             self.client.nodes.drop_connection(&up.node);

@@ -57,6 +57,8 @@ export interface CallListener<Response> {
 export class Connection {
   /** When part of a large message last arrived. */
   progressAt = 0;
+  /** Only this node advertises the address, so a new connection would reach it again. */
+  hasOwnAddress = false;
   readonly handshakeMs: number;
   readonly #tlsContext: SecureContext | undefined;
   readonly #channel: Channel;

@@ -10,7 +10,7 @@ import type { SecureContext } from "node:tls";
 import { performance, setImmediate, sleep } from "../clock";
 import { exposesToken, isAddress, type Config } from "../config";
 import { clientError, type WharfError } from "../errors";
-import type { Rpcs } from "../generated/proto";
+import type { GetStatusResponse, Rpcs } from "../generated/proto";
 import { MAX_LONG_CALLS, MAX_TIMEOUT_FACTOR, TICK_MS } from "../limits";
 import { EMPTY } from "../wire/fields";
 import type { Metadata } from "../wire/status";
@@ -169,7 +169,8 @@ export class Nodes implements ConnectionOwner {
     this.#adaptHandshakeLimit(connection);
     const timedOut = error.code === "DEADLINE_EXCEEDED";
     // A node without a leader may be cut off, and the same address may lead to another one next time.
-    const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error) || error.reason === "NO_LEADER";
+    const mayReachAnother = error.reason === "NO_LEADER" && !(connection.main ?? connection).hasOwnAddress;
+    const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error) || mayReachAnother;
     if (timedOut && broken && connection.ready) {
       const longest = MAX_TIMEOUT_FACTOR * this.silenceTimeout;
       this.#silenceLimits.set(addr, Math.min(2 * this.silenceLimit(connection), longest));
@@ -233,6 +234,7 @@ export class Nodes implements ConnectionOwner {
     const ask = async (addr: string, tries = Math.floor(CONNECTIONS_PER_SEARCH / seeds.length)): Promise<Answer> => {
       const answer = await this.#status(addr, Infinity, (call) => calls.set(addr, call));
       if (!answer.status || answer.status.leader || tries <= 1 || found) return answer;
+      if (hasOwnAddress(addr, answer.status)) return answer;
       this.#drop(addr);
       return ask(addr, tries - 1);
     };
@@ -301,8 +303,12 @@ export class Nodes implements ConnectionOwner {
     return new Promise((resolve) => {
       if (this.#closed) return resolve({});
       let status: Answer["status"];
-      const call = this.connection(addr).open("ClusterService/GetStatus", {
-        message: (response) => (status = response),
+      const connection = this.connection(addr);
+      const call = connection.open("ClusterService/GetStatus", {
+        message: (response) => {
+          status = response;
+          connection.hasOwnAddress = hasOwnAddress(addr, response);
+        },
         end: (error) => resolve({ status, error }),
       });
       call.patience = patience;
@@ -339,6 +345,12 @@ export class Nodes implements ConnectionOwner {
     this.#connections.delete(addr);
     this.#retired = [...this.#retired, connection].filter(({ calls }) => calls > 0);
   }
+}
+
+/** True if only the node that has answered advertises `addr`. A balancer's address has no such node, or several. */
+function hasOwnAddress(addr: string, { members, node }: GetStatusResponse): boolean {
+  const advertisers = members.filter(({ clientAddr }) => clientAddr === addr);
+  return advertisers.length === 1 && advertisers[0]!.node === node;
 }
 
 /** True if the connection is at fault, as opposed to a node that answered with an error. */

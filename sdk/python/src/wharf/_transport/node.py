@@ -57,6 +57,8 @@ class Node:
         self.extra_of = extra_of
         self.has_had_submit = False
         self.has_served = False
+        self.has_own_address = False
+        """Only this node advertises the address, so a new connection would reach it again."""
         self.sharing = Sharing(BATCH_BYTES)
         self.direct = Direct(config, credentials, address, handshake_seconds)
         weakref.finalize(self, setattr, self.direct, "is_wanted", False).atexit = False

@@ -31,7 +31,7 @@ from .interrupts import shielded
 from .node import HANDSHAKE_SECONDS, LONGEST_HANDSHAKE_SECONDS, MAX_LONG_CALLS, Lane, Node
 from .operation import Signal
 from .probe import PROBE_TIMEOUT, Probe
-from .search import STAGGER, Search, has_answered
+from .search import STAGGER, Search, has_answered, has_own_address
 
 PROBE_AFTER = 1.0
 """Seconds of silence after which a caller asks whether the node is alive."""
@@ -253,7 +253,8 @@ class Nodes:
         with self._lock:
             self._adapt_handshake_limit(node, error)
             # A node without a leader may be cut off, and the same address may lead to another one next time.
-            if status.is_transport(error) or error.reason == "NO_LEADER":
+            may_reach_another = error.reason == "NO_LEADER" and not (node.extra_of or node).has_own_address
+            if status.is_transport(error) or may_reach_another:
                 if self._is_open(node):
                     self._maybe_cut_off = error.reason == "NO_LEADER"
                     self._disconnect(node.address)
@@ -333,6 +334,7 @@ class Nodes:
         self._current, self._maybe_cut_off = found.address, False
         is_healthy = any(has_answered(call) for _, call in search.probes)
         for node, call in search.probes:
+            node.has_own_address |= has_own_address(node, call)
             if node.address == found.address or has_answered(call) or node.is_connecting() or not is_healthy:
                 continue
             # gRPC would keep reconnecting a failed channel, and would report a silent one as ready.

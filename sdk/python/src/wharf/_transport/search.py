@@ -40,7 +40,7 @@ class Search:
             self._waiting.add(signal)
             self._waiters.append(weakref.ref(signal))
         for node, call in list(self.probes):
-            if lacks_leader(call) and self._repeats[node.address] > 0:
+            if lacks_leader(call) and self._repeats[node.address] > 0 and not has_own_address(node, call):
                 self._repeats[node.address] -= 1
                 self.probes.remove((node, call))
                 self._start(node.address, True)
@@ -85,6 +85,14 @@ def lacks_leader(call: Any) -> bool:
         and call.code() is grpc.StatusCode.OK
         and not proto.GetStatusResponse.FromString(call.result()).leader
     )
+
+
+def has_own_address(node: Node, call: Any) -> bool:
+    """Whether a status call has found the only node that advertises the address. A balancer has none, or several."""
+    if not call.done() or call.code() is not grpc.StatusCode.OK:
+        return False
+    status = proto.GetStatusResponse.FromString(call.result())
+    return [member.node for member in status.members if member.client_addr == node.address] == [status.node]
 
 
 def _metadata(call: Any) -> dict[str, str]:
