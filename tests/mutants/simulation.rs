@@ -11,7 +11,7 @@ use wharf_testkit::report::{Report, Verdict};
 /// The seed that catches every mutant except those in `SEEDS`.
 const DEFAULT_SEED: u64 = 1;
 /// The mutants that show only after a particular sequence of faults.
-const SEEDS: &[(Mutant, u64)] = &[];
+const SEEDS: &[(Mutant, u64)] = &[(Mutant::StaleRead, 2), (Mutant::DropCheckpoint, 2)];
 /// A change to the product changes what a seed does. If one no longer catches its mutant, the failure names one of these instead.
 const CANDIDATES: RangeInclusive<u64> = 1..=20;
 

@@ -12,13 +12,13 @@ use wharf_testkit::sim::seeds::{Seed, run_all};
 use crate::coverage::{Covered, assert_covers};
 
 /// Together they inject every kind of fault. In seed 4, a leader once redialled a dead follower in a busy loop.
-const PLAIN_SEEDS: [u64; 16] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16];
+const PLAIN_SEEDS: [u64; 17] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 38];
 /// How many of those run twice.
 const REPEATED: usize = 3;
 /// In seed 1, a waiting client once hung on a connection to a removed node.
 const MEMBERS_SEEDS: [u64; 5] = [1, 2, 3, 4, 5];
 /// Together they take every step in `INCIDENT_STEPS`.
-const INCIDENT_SEEDS: [u64; 14] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14];
+const INCIDENT_SEEDS: [u64; 15] = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 const REPLACEMENT_SEEDS: [u64; 2] = [1, 2];
 /// The plans of these seeds have every kind of fault, and replacements for fixed seeds come from them.
 const CANDIDATES: RangeInclusive<u64> = 1..=1_000;
