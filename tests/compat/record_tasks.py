@@ -1,16 +1,18 @@
 """The Python and Celery applications whose state `record` stores, and which test_python_sdk.py continues.
 
-Usage: HALF=PREFIX record_tasks.py, which submits the calls. `python -m wharf worker` and `celery beat` load it as a module.
+Usage: HALF=PREFIX record_tasks.py, which submits the calls.
+`python -m wharf worker` and `celery beat` load it as a module.
 """
 
 import os
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
-import wharf
-import wharf.celery
 from celery import Celery
 from pydantic import BaseModel
+
+import wharf
+import wharf.celery
 
 HALF = os.environ["HALF"]
 DECADE = timedelta(days=3650)
