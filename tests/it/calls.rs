@@ -148,6 +148,7 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
 async fn an_abandoned_call_is_cancelled() {
     let ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
+    #[expect(clippy::async_yields_async, reason = "the test awaits the call later")]
     let begin = async |id: &str| {
         let (client, package) = (ctx.client.clone(), NewPackage::new(QUEUE, "").with_id(id));
         let call = tokio::spawn(async move { client.call_package(package, WITHIN).await });
