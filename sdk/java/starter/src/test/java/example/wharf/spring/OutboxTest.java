@@ -29,6 +29,7 @@ import io.grpc.stub.StreamObserver;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
 import java.io.IOException;
+import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.sql.SQLException;
 import java.util.List;
@@ -213,7 +214,7 @@ class OutboxTest {
                         .setRetryDelay(Duration.newBuilder().setSeconds(3600))
                         .build()))
                 .build();
-        return NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+        return NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))
                 .addService(new PackageServiceGrpc.PackageServiceImplBase() {
                     @Override
                     public void submit(SubmitRequest request, StreamObserver<SubmitResponse> response) {
