@@ -71,8 +71,13 @@ async fn exactly_one_bootstrap_file_is_applied_once() {
 
     // An explicit `apply` makes the change. The unchanged alert keeps its count.
     let changed = file(folder.path(), 1);
-    let applied = wharf(addrs, &["apply", "-f", changed.to_str().expect("a UTF-8 path")]).await;
-    assert!(applied.ok().contains("~ queue jobs: lease 30s -> 5s"), "{}", applied.ok());
+    let apply = ["apply", "-f", changed.to_str().expect("a UTF-8 path")];
+    // The output of the real run would not do: it shows no change if a slow response has made it repeat its request.
+    let planned = wharf(addrs, &[&apply[..], &["--dry-run"]].concat()).await;
+    assert!(planned.ok().contains("~ queue jobs: lease 30s -> 5s"), "{}", planned.ok());
+    wharf(addrs, &apply).await.ok();
+    let queue = ctx.client.get_queue("jobs").await.expect("get the queue");
+    assert_eq!(queue.settings.and_then(|settings| settings.lease).map(|lease| lease.seconds), Some(5));
     assert_eq!(wharf(addrs, &["alert", "show", "died", "-o", "json"]).await.json()["fired"], 1);
 
     // A member restarts even if its bootstrap file is missing.

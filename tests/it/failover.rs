@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use wharf::client::QueueSettings;
-use wharf_testkit::workload::Producer;
 
-use super::harness::{Claim, QUEUE, SOON, TestContext, runs};
+use super::harness::{Claim, QUEUE, SOON, TestContext, producer, runs};
 use super::scenarios::failover::{
     Followers, RATE, Via, freeze_leader, isolate_leader, kill_leader, reattached, worker_specs,
 };
@@ -54,7 +53,7 @@ async fn leadership_transferred_under_load() {
     let ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
-    let production = Producer::new(QUEUE, RATE / 2).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
+    let production = producer(RATE / 2).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(200, SOON).await.unwrap();
     let leader = ctx.cluster.leader().await.unwrap();
     let successor = ctx.client.transfer_leadership(0).await.unwrap();

@@ -6,15 +6,15 @@ use wharf::client::QueueSettings;
 use wharf_testkit::workload::Producer;
 use wharf_testkit::{wait, workload};
 
-use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext};
+use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext, producer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_killed_and_restarted() {
     let mut ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let worker = ctx.start(workload::WorkerSpec { concurrency: 16, ..ctx.worker("worker") });
-    let production = Producer::new(QUEUE, if OPTIMIZED { 500 } else { 150 })
-        .start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
+    let production =
+        producer(if OPTIMIZED { 500 } else { 150 }).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(200, SOON).await.unwrap();
 
     let first = ctx.cluster.follower().await.unwrap();
@@ -41,7 +41,7 @@ async fn a_wiped_follower_is_rejected_under_its_old_id() {
     let mut ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let client = ctx.cluster.client().unwrap();
-    let production = Producer::new(QUEUE, 200).start(client, ctx.recorder.named("load"));
+    let production = producer(200).start(client, ctx.recorder.named("load"));
     production.wait_confirmed(100, SOON).await.unwrap();
 
     let wiped = ctx.cluster.follower().await.unwrap();
@@ -70,7 +70,7 @@ async fn submits_through_followers_while_the_leader_dies() {
     let produce = |node: u64, pipelined| {
         let client = ctx.cluster.client_of(&[node]).unwrap().with_timeout(Duration::from_secs(5));
         let recorder = ctx.recorder.named(&format!("via-{node}-{pipelined}"));
-        Producer { pipelined, ..Producer::new(QUEUE, 150) }.start(client, recorder)
+        Producer { pipelined, ..producer(150) }.start(client, recorder)
     };
     let productions: Vec<_> = followers.iter().flat_map(|node| [produce(*node, true), produce(*node, false)]).collect();
     for production in &productions {

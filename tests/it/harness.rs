@@ -14,7 +14,7 @@ use wharf_testkit::checkers::{self, Violation};
 use wharf_testkit::cluster::{Cluster, Options};
 use wharf_testkit::history::{Answer, Event, History, Key, Recorder};
 use wharf_testkit::wait;
-use wharf_testkit::workload::{self, WorkerProcess, WorkerSpec, WorkerTask};
+use wharf_testkit::workload::{self, Producer, WorkerProcess, WorkerSpec, WorkerTask};
 
 /// The one queue that most tests use.
 pub const QUEUE: &str = "jobs";
@@ -197,6 +197,13 @@ fn with_election_timeout(options: Options) -> Options {
         configure(config);
     };
     Options { configure: Arc::new(combined), ..options }
+}
+
+/// A producer for [`QUEUE`]. Unoptimized nodes on a busy machine cannot sustain any given rate, and an open loop would build a
+/// backlog that outlasts every wait. So for those, the producer slows down when the cluster does.
+pub fn producer(rate: u32) -> Producer {
+    let open_loop = Producer::new(QUEUE, rate);
+    if OPTIMIZED { open_loop } else { Producer { max_in_flight: 8, ..open_loop } }
 }
 
 /// Submits `count` packages and records them in the history.

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use wharf::client::{History, HistoryPage, HistoryQuery, NewPackage, QueueSettings};
 use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
-use wharf_testkit::workload::{Producer, WorkerSpec};
+use wharf_testkit::workload::WorkerSpec;
 
-use super::harness::{QUEUE, SOON, TestContext, binary, runs};
+use super::harness::{QUEUE, SOON, TestContext, binary, producer, runs};
 
 const RATE: u32 = 300;
 
@@ -45,7 +45,7 @@ async fn history_survives_kill_9() {
     let mut ctx = setup().await;
     let worker = WorkerSpec { concurrency: 16, ..ctx.worker("worker") };
     let worker = ctx.start(worker);
-    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
+    let production = producer(RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     for _ in 0..runs() {
         production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
         ctx.cluster.kill(1).await.unwrap();

@@ -6,10 +6,10 @@ use tokio::time::Instant;
 use wharf::client::{Client, Error, QueueSettings};
 use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
-use wharf_testkit::workload::{Producer, Production, WorkerSpec, WorkerTask};
+use wharf_testkit::workload::{Production, WorkerSpec, WorkerTask};
 
 use super::cli::wharf;
-use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext, binary};
+use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext, binary, producer};
 
 const RATE: u32 = if OPTIMIZED { 1_000 } else { 150 };
 /// The timeout for a membership change, including any node kills during it.
@@ -83,7 +83,7 @@ async fn one_node_and_joiners(waiting: std::ops::RangeInclusive<u64>) -> TestCon
 fn load(ctx: &TestContext) -> (Production, Vec<WorkerTask>) {
     let member = |n: u32| WorkerSpec { concurrency: 8, work_ms: 2, ..ctx.worker(&format!("worker-{n}")) };
     let workers = (1..=3).map(|n| ctx.start(member(n))).collect();
-    (Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load")), workers)
+    (producer(RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load")), workers)
 }
 
 /// Finishes the work, and checks that every submit was confirmed and completed once.

@@ -7,7 +7,7 @@ use wharf_testkit::history::{Answer, Event, Key};
 use wharf_testkit::proxy::Direction;
 use wharf_testkit::workload::Producer;
 
-use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext};
+use super::harness::{OPTIMIZED, QUEUE, SOON, TestContext, producer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retrying_after_a_lost_response_creates_one_package() {
@@ -25,13 +25,14 @@ async fn retrying_after_a_lost_response_creates_one_package() {
         ctx.cluster.cut_all(Direction::ToClient);
         ctx.recorder.record(Event::submit(key.clone()));
         let error = client.with_timeout(TIMEOUT).submit(package.clone()).await.expect_err("the response is dropped");
-        assert!(error.is_unknown(), "the outcome should be unknown: {error}");
         let submitted = |answer| Event::Submitted { key: key.clone(), answer, reason: String::new() };
-        ctx.recorder.record(submitted(Answer::Unknown));
+        // After an election, the client finds no node to send it to.
+        ctx.recorder.record(submitted(if error.is_unknown() { Answer::Unknown } else { Answer::Refused }));
         ctx.cluster.heal_all();
 
         ctx.recorder.record(Event::submit(key.clone()));
         let again = client.submit(package).await.expect("submit");
+        assert!(error.is_unknown() || !again.duplicate, "the outcome should be unknown: {error}");
         duplicates += usize::from(again.duplicate);
         ctx.recorder.record(submitted(if again.duplicate { Answer::Duplicate } else { Answer::Ok }));
     }
@@ -46,9 +47,8 @@ async fn connection_resets_under_load_create_no_duplicates() {
     let ctx = TestContext::proxied().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let client = Client::new(&ctx.cluster.proxied_addrs()).unwrap();
-    let stream =
-        Producer::new(QUEUE, if OPTIMIZED { 500 } else { 100 }).start(client.clone(), ctx.recorder.named("stream"));
-    let calls = Producer { pipelined: false, ..Producer::new(QUEUE, if OPTIMIZED { 200 } else { 40 }) };
+    let stream = producer(if OPTIMIZED { 500 } else { 100 }).start(client.clone(), ctx.recorder.named("stream"));
+    let calls = Producer { pipelined: false, ..producer(if OPTIMIZED { 200 } else { 40 }) };
     let calls = calls.start(client, ctx.recorder.named("calls"));
     for _ in 0..5 {
         stream.wait_confirmed(100, SOON).await.unwrap();

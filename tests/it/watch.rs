@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use wharf::client::{Cause, Client, Error, Event, QueueSettings, State};
-use wharf_testkit::workload::{Handling, Producer, WorkerSpec};
+use wharf_testkit::workload::{Handling, WorkerSpec};
 
-use super::harness::{QUEUE, SOON, TestContext, no_backoff, runs};
+use super::harness::{QUEUE, SOON, TestContext, no_backoff, producer, runs};
 
 const RATE: u32 = 200;
 /// The timeout for a watcher to catch up.
@@ -88,7 +88,7 @@ async fn watchers_see_every_event_once_across_leader_kills() {
     };
     let workers: Vec<_> = (1..=3).map(member).collect();
     let workers: Vec<_> = workers.into_iter().map(|worker| ctx.start(worker)).collect();
-    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
+    let production = producer(RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     for _ in 0..runs() {
         production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
         let leader = ctx.cluster.leader().await.unwrap();

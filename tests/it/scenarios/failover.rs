@@ -11,7 +11,7 @@ use wharf_testkit::history::{Event, History};
 use wharf_testkit::wait;
 use wharf_testkit::workload::{Producer, WorkerSpec};
 
-use crate::harness::{OPTIMIZED, QUEUE, SOON, TestContext, binary};
+use crate::harness::{OPTIMIZED, QUEUE, SOON, TestContext, binary, producer};
 
 pub const RATE: u32 = if OPTIMIZED { 1_000 } else { 300 };
 
@@ -40,7 +40,7 @@ pub async fn kill_leader(followers: Followers) -> Duration {
     let mut ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
     let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
-    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
+    let production = producer(RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
 
     let leader = ctx.cluster.leader().await.unwrap();
@@ -95,8 +95,8 @@ pub async fn freeze_leader(via: Via) -> Duration {
     let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
     let follower = ctx.cluster.follower().await.unwrap();
     let client = if via == Via::Leader { ctx.cluster.client() } else { ctx.cluster.client_of(&[follower]) };
-    let producer = Producer { pipelined: via != Via::CallsAtFollower, ..Producer::new(QUEUE, RATE / 2) };
-    let production = producer.start(client.unwrap(), ctx.recorder.named("load"));
+    let load = Producer { pipelined: via != Via::CallsAtFollower, ..producer(RATE / 2) };
+    let production = load.start(client.unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let leader = ctx.cluster.leader().await.unwrap();

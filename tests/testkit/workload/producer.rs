@@ -18,7 +18,6 @@ use super::{reason, verdict};
 use crate::history::{Answer, Event, Key, Recorder};
 use crate::wait::{self, Late};
 
-/// With this many unanswered submits, the producer waits and is no longer an open loop.
 const MAX_IN_FLIGHT: usize = 20_000;
 /// How long a stopped producer keeps retrying submits with unknown outcomes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
@@ -42,6 +41,8 @@ pub struct Producer {
     pub varied: bool,
     /// Uses one submit stream instead of a call per package.
     pub pipelined: bool,
+    /// With this many unanswered submits, the producer waits and is no longer an open loop.
+    pub max_in_flight: usize,
 }
 
 impl Producer {
@@ -57,6 +58,7 @@ impl Producer {
             reply_queue: String::new(),
             varied: false,
             pipelined: true,
+            max_in_flight: MAX_IN_FLIGHT,
         }
     }
 
@@ -66,7 +68,7 @@ impl Producer {
         let counts = Arc::new(Counts::default());
         let run = Run {
             submit: if self.pipelined {
-                let submitter = client.submitter().window(MAX_IN_FLIGHT).build();
+                let submitter = client.submitter().window(self.max_in_flight).build();
                 Transport::Stream(Arc::new(submitter))
             } else {
                 Transport::Calls
@@ -165,7 +167,7 @@ impl Run {
             tokio::select! {
                 // A fixed order keeps simulations deterministic. The timer is first because its rate is bounded.
                 biased;
-                _ = pace.tick(), if !ended && in_flight.len() < MAX_IN_FLIGHT => {
+                _ = pace.tick(), if !ended && in_flight.len() < self.producer.max_in_flight => {
                     let package = self.next_package();
                     in_flight.push(self.send(package));
                 }
