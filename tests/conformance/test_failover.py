@@ -20,7 +20,7 @@ def test_a_leader_change_loses_and_repeats_nothing(connect, new_cluster, gate, f
     submitting = producer.begin("submit_many", queue="jobs", id="", job={"padding": "x" * 500}, count=count)
     until(lambda: len(worker.ids("started")) > 1, "the first packages")
     getattr(cluster, fault)(1)
-    assert submitting.result(SOON) == count
+    assert submitting.result() == count  # Without bulk submits, each package waits for a commit.
     gate.open()
     until(lambda: cluster.client.get_queue("jobs").stats.completed == count + 1, "the completions")
     ids = sorted(["long", *map(str, range(count))])

@@ -383,7 +383,7 @@ def test_a_rollback_logs_the_steps_that_it_skips_but_not_the_interrupted_one(wor
 def test_a_job_with_too_many_undos_can_run_those_that_it_has_registered(worker, to_the_end):
     names = [f"u{number}" for number in range(MAX_UNDOS + 1)]
     job = worker.submit(block("seq", *map(undo, names), step("never")))
-    failure = job.ended().last_failure
+    failure = job.client.wait(*job.ref).last_failure
     assert (failure.code, names.pop() in failure.message) == ("STEP_LIMIT", True)
     assert [each.name for each in job.steps("RUN")] == names
     job.client.cancel(*job.ref, graceful=True)
